@@ -195,6 +195,7 @@ fn read_config(config: &mut Config, get: &impl Fn(&str) -> Option<String>) -> Re
     }
     DURATION.read(get, "ROOMCAST_DRAIN_TIMEOUT", &mut config.drain_timeout)?;
     COUNT.read(get, "ROOMCAST_MAX_ROOMS_PER_PEER", &mut config.max_rooms_per_peer)?;
+    SWITCH.read(get, "ROOMCAST_RECONNECT_ON_LOSS", &mut config.reconnect_on_loss)?;
     FRAME_SIZE.read(get, "ROOMCAST_MAX_FRAME_BYTES", &mut config.link.max_frame_bytes)?;
     WINDOW_SIZE.read(get, "ROOMCAST_WINDOW_BYTES", &mut config.quic.window_bytes)?;
     SWITCH.read(get, "ROOMCAST_SEGMENTATION_OFFLOAD", &mut config.quic.segmentation_offload)

@@ -152,8 +152,6 @@ pub enum Event {
 #[derive(Debug)]
 pub struct Events {
     pub(crate) receiver: broadcast::Receiver<Event>,
-    /// Shows the server that the application listens.
-    pub(crate) _listening: Arc<()>,
 }
 
 impl Events {

@@ -58,6 +58,9 @@ struct Binding {
     releases: Mutex<Releases>,
 }
 
+/// An event loop that has not answered a ping for this long gets no free keys.
+const BLOCKED_TIME: Duration = Duration::from_millis(500);
+
 /// The steps of releases that the binding has yet to end.
 #[derive(Default)]
 struct Releases {
@@ -79,6 +82,10 @@ impl Releases {
 impl KeyHost for Binding {
     fn takes_requests(&self) -> bool {
         self.has_routes && (self.node)().is_some_and(|node| node.why_application_starts().is_none())
+    }
+
+    fn is_blocked(&self) -> bool {
+        (self.node)().is_some_and(|node| node.event_loop_blocked() >= BLOCKED_TIME)
     }
 
     fn can_move_clients(&self) -> bool {

@@ -40,6 +40,7 @@ pub struct Options {
     max_frame_bytes: Option<usize>,
     client_memory_bytes: Option<usize>,
     max_namespaces: Option<usize>,
+    reconnect_on_loss: Option<bool>,
     /// Whether replay is on.
     #[serde(default)]
     pub(super) keep_missed: bool,
@@ -128,6 +129,7 @@ impl Options {
             }
             config.link.max_frame_bytes = bytes;
         }
+        config.reconnect_on_loss = self.reconnect_on_loss.unwrap_or(config.reconnect_on_loss);
         config.max_namespaces = self.max_namespaces.unwrap_or(config.max_namespaces);
         config.missed.memory_bytes = self.missed_bytes.unwrap_or(config.missed.memory_bytes);
         Ok(builder)

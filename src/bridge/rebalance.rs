@@ -43,7 +43,7 @@ impl SessionTable {
         self.engine.rebalancing.get().is_some()
     }
 
-    /// Responds to the message of a loss with the sessions that have a client without replay, or with none if the application handles it.
+    /// Responds to the message of a loss with the sessions that have a client without replay.
     pub fn mark_stale(&self, sessions: &HashSet<u64>) {
         self.engine.losses.awaits_binding.store(false, Ordering::Release);
         self.engine.sessions.mark_stale(|session| sessions.contains(&session));
@@ -62,6 +62,11 @@ impl SessionTable {
     /// Sets whether a session must stay.
     pub fn set_exempt(&self, session: u64, is_exempt: bool) {
         self.engine.sessions.set_exempt(session, is_exempt);
+    }
+
+    /// Records the key of a session's client.
+    pub fn set_key(&self, session: u64, key: &str) {
+        self.engine.sessions.set_key(session, key.into());
     }
 
     /// Call it for each message. Returns whether the binding must close the session, which may have ended or become exempt meanwhile.

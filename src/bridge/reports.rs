@@ -47,8 +47,9 @@ pub fn report_slow_path(node: &Node, reason: &str, remedy: &str) {
     }
 }
 
-/// The memory limit for the backlogs of clients that keep reading.
-pub fn backlog_ceiling(node: &Node) -> usize {
+/// The memory limit for the backlogs of clients that keep reading, in a heap with this limit.
+pub fn backlog_ceiling(node: &Node, heap_bytes: u64) -> usize {
+    node.engine().backlogs.fit_into(heap_bytes);
     node.engine().backlogs.ceiling.load(Ordering::Relaxed)
 }
 

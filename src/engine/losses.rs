@@ -1,8 +1,8 @@
 //! Passes on that this server's clients may have missed messages. The code that knows the clients then marks the sessions without replay
-//! as [stale](super::rebalance::sessions::Sessions::mark_stale), unless the application listens for losses itself.
+//! as [stale](super::rebalance::sessions::Sessions::mark_stale).
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
@@ -12,9 +12,7 @@ use crate::base::hash::HashMap;
 #[derive(Default)]
 pub(crate) struct Losses {
     reported: Notify,
-    /// Each of the application's subscriptions to the cluster events holds a clone.
-    pub(crate) listeners: Arc<()>,
-    /// Tells a binding, which has its own listeners.
+    /// Tells a binding, which has its own clients.
     pub(crate) binding: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Whether the binding has yet to respond. Its response then covers later losses too.
     pub(crate) awaits_binding: AtomicBool,
@@ -40,7 +38,7 @@ impl Engine {
             if !losses.awaits_binding.swap(true, Ordering::AcqRel) {
                 tell();
             }
-        } else if Arc::strong_count(&losses.listeners) == 1 {
+        } else {
             let mut has_replay = HashMap::<u64, bool>::default();
             for (_, adapter) in self.adapters.all().iter() {
                 for (session, has) in adapter.replay_by_session() {

@@ -139,7 +139,7 @@ impl Engine {
         });
         tap::register(&rpc);
         crashes::register(&rpc);
-        let keys = Keys::new(Arc::clone(&router));
+        let keys = Keys::new(Arc::clone(&router), link.resume_window);
         keys.register(&rpc);
         let directory = Arc::<Directory>::default();
         #[cfg(feature = "events")]

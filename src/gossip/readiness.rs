@@ -47,7 +47,7 @@ pub(crate) enum Alone {
     Unlisted,
     /// Other servers may be running, but do not respond. The text lists the attempts.
     Unanswered(String),
-    /// The seeds have only just begun to give addresses, and may have omitted some.
+    /// The seeds have only just begun to give addresses, and may have omitted some. Or the other servers have yet to dial their only seed.
     Unsure,
     /// It may still find another server.
     Looking,

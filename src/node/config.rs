@@ -37,16 +37,16 @@ pub struct Config {
     /// room, uses up to a quarter. An emitter replaces a value of exactly 64 MiB with 512 MiB, so that a burst can wait for the servers.
     pub memory_bytes: usize,
     /// The memory limit for the backlogs of all slow clients combined, in bytes. Default is 64 MiB. At the limit, the client with the
-    /// longest backlog is disconnected, and reconnects automatically. With the default, clients that keep reading may have eight times as
-    /// much. A message to several clients counts once. In Rust, this requires the
+    /// longest backlog is disconnected, and reconnects automatically. With the default, clients that keep reading may have an eighth of the
+    /// container's memory, up to 512 MiB. A message to several clients counts once. In Rust, this requires the
     /// `any_server` layer, a listener from `Connections::of`, and roomcast's `SocketRef` in the connect handler or a middleware.
     #[doc(alias = "backlog")]
     pub client_memory_bytes: usize,
     /// The maximum number of rooms tracked for each peer. Default is 2,000,000. A peer with more rooms receives every broadcast. Cost:
     /// about 32 bytes per room and peer.
     pub max_rooms_per_peer: usize,
-    /// The maximum number of namespaces on this server. Default is 16,384. Further ones are rejected. With dynamic namespaces, clients
-    /// control the number, because socketioxide retains each of them. Cost: about 1 KiB each.
+    /// The maximum number of namespaces in use on this server. Default is 16,384. Further ones are rejected. A Socket.IO namespace is in use
+    /// while it has clients. Cost: about 1 KiB each.
     pub max_namespaces: usize,
     /// How many events are buffered for a slow subscriber before it misses some, from 1 to 1,048,576. Default is 4,096. Cost: about 100
     /// bytes each.
@@ -54,6 +54,9 @@ pub struct Config {
     /// How long [`Node::drain`](crate::Node::drain) waits for the other servers to receive all queued messages. Default is 5 s. A shutdown
     /// first waits equally long for running HTTP requests. Its wait for a lagging client is at most 5 s, or this long if that is shorter.
     pub drain_timeout: Duration,
+    /// Whether clients without replay are reconnected after they may have missed messages, so that they load their state again. Default is
+    /// true. It requires the `any_server` layer.
+    pub reconnect_on_loss: bool,
     /// Links to other servers.
     pub link: LinkConfig,
     /// Requests to other servers.
@@ -81,6 +84,7 @@ impl Default for Config {
             max_namespaces: 16_384,
             event_buffer: 4096,
             drain_timeout: Duration::from_secs(5),
+            reconnect_on_loss: true,
             link: LinkConfig::default(),
             requests: RequestsConfig::default(),
             quic: QuicConfig::default(),

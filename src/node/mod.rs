@@ -152,15 +152,8 @@ impl Node {
     }
 
     /// Subscribes to cluster events from now on: membership changes, links and lost messages.
-    ///
-    /// While a subscription exists, the application handles lost messages itself. Otherwise the server reconnects its clients without
-    /// replay after a loss, if it has the `any_server` layer.
     pub fn events(&self) -> Events {
-        let engine = self.engine();
-        Events {
-            receiver: engine.router.events.subscribe(),
-            _listening: Arc::clone(&engine.losses.listeners),
-        }
+        Events { receiver: self.engine().router.events.subscribe() }
     }
 
     /// Subscribes to this server's room events from now on, in all namespaces. For one namespace, use [`RoomEvents::only`].

@@ -5,16 +5,24 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{ClientSlices, Node};
+use super::Node;
+use crate::engine::Engine;
 
-/// The shortest time between two rounds of reconnects. An overloaded server keeps losing messages, and reconnects add to its load.
-const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// The first round of reconnects closes a client after each such pause, or sooner to end within the second time.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const FIRST_SPREAD: Duration = Duration::from_secs(15);
+/// The time from the start of a round to the next one. Reconnects can cause the next loss, so each further round is spread over this time,
+/// and doubles it up to the second value. Such a time without stale clients resets it.
+const ROUND_INTERVALS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(16 * 60)];
 /// The shortest time between two visits of all clients. An official client takes longer to reconnect, so it is not marked twice for one loss.
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Node {
     pub(super) fn start_reconnecting_stale_clients(&self) {
-        let (engine, config) = (Arc::clone(self.engine()), self.config().drain.clone());
+        if !self.config().reconnect_on_loss {
+            return;
+        }
+        let engine = Arc::clone(self.engine());
         self.run_until_stopped(async move {
             let mark = async {
                 loop {
@@ -23,22 +31,33 @@ impl Node {
                     sleep(MARK_INTERVAL).await;
                 }
             };
-            let reconnect = async {
-                loop {
-                    let stale = engine.sessions.stale().await;
-                    let next_round = Instant::now() + ROUND_INTERVAL;
-                    tracing::warn!(node = %engine.router.id, clients = stale.len(),
-                        "reconnects its clients without replay, because they may have missed messages: listen for lost messages to handle that yourself");
-                    let mut slices = ClientSlices::new(&config, stale.len());
-                    let mut remaining = stale.into_iter();
-                    while let Some(count) = slices.next().await {
-                        engine.sessions.close_stale(remaining.by_ref().take(count));
-                    }
-                    sleep_until(next_round).await;
-                }
-            };
-            tokio::join!(mark, reconnect);
+            tokio::join!(mark, reconnect(&engine));
         });
+    }
+}
+
+async fn reconnect(engine: &Engine) {
+    let [shortest, longest] = ROUND_INTERVALS;
+    let (mut interval, mut calm_at) = (shortest, Instant::now());
+    loop {
+        let stale = engine.sessions.stale().await;
+        let (began, count) = (Instant::now(), stale.len() as u32);
+        let is_first = began >= calm_at;
+        if is_first {
+            interval = shortest;
+        }
+        let spread = if is_first { FIRST_SPREAD.min(FIRST_PAUSE * count) } else { interval };
+        tracing::warn!(node = %engine.router.id, clients = count, seconds = spread.as_secs(),
+            "reconnects its clients without replay, because they may have missed messages: set ROOMCAST_RECONNECT_ON_LOSS=false to handle that yourself");
+        for (index, session) in (0..).zip(stale) {
+            sleep_until(began + spread / count * index).await;
+            engine.sessions.close_stale(session, |key| engine.keys.move_key(key));
+        }
+        sleep_until(began + interval).await;
+        if !is_first {
+            interval = longest.min(2 * interval);
+        }
+        calm_at = Instant::now() + interval;
     }
 }
 
@@ -53,8 +72,8 @@ mod tests {
     use crate::tests::simulation::simulate;
 
     /// The sessions that were closed, and their closer.
-    fn closer(node: &Node) -> (Arc<Mutex<Vec<u64>>>, Closer) {
-        let (closed, sessions) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::downgrade(&node.engine().sessions));
+    fn closer(engine: &Engine) -> (Arc<Mutex<Vec<u64>>>, Closer) {
+        let (closed, sessions) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::downgrade(&engine.sessions));
         let record = Arc::clone(&closed);
         let close =
             move |number| record.lock().extend(sessions.upgrade().unwrap().claim(number).then_some(number));
@@ -68,43 +87,59 @@ mod tests {
         sleep(Duration::from_millis(100)).await;
     }
 
-    #[test]
-    fn earlier_clients_are_closed_in_slices_and_at_most_once_a_minute() {
-        simulate(async |_, [sender, node]| {
-            let (sessions, (closed, close)) = (&node.engine().sessions, closer(&node));
-            let open = || sessions.open(Arc::clone(&close));
-            let (exempt, first) = (open(), Vec::from_iter((0..120).map(|_| open())));
-            sessions.set_exempt(exempt, true);
-            lose_message(&sender).await;
-            assert_eq!(*closed.lock(), first[..50]);
-            let second = open();
-            sleep(Duration::from_secs(10)).await;
-            assert_eq!(std::mem::take(&mut *closed.lock()), first);
+    #[tokio::test(start_paused = true)]
+    async fn rounds_back_off_and_spread_until_a_calm_resets_them() {
+        let engine = crate::engine::tests::server("a", 16, 16);
+        let (sessions, (closed, close)) = (&engine.sessions, closer(&engine));
+        let open_stale = |count| {
+            let numbers = Vec::from_iter((0..count).map(|_| sessions.open(Arc::clone(&close))));
+            sessions.mark_stale(|_| true);
+            numbers
+        };
+        let after = async |seconds| {
+            sleep(Duration::from_secs(seconds)).await;
+            std::mem::take(&mut *closed.lock())
+        };
+        let play = async {
+            let (exempt, first) = (open_stale(1), open_stale(300));
+            sessions.set_exempt(exempt[0], true);
+            assert!((90..110).contains(&after(5).await.len()));
+            assert_eq!(after(10).await.last(), first.last());
 
-            lose_message(&sender).await;
-            open();
-            sessions.set_exempt(exempt, false);
-            sleep(Duration::from_secs(49)).await;
-            assert_eq!(*closed.lock(), [0; 0]);
-            sleep(Duration::from_secs(2)).await;
-            assert_eq!(*closed.lock(), [exempt, second]);
-            assert_eq!(node.engine().router.counters.rebalanced.load(Ordering::Relaxed), 0);
-        });
+            let second = open_stale(1);
+            sessions.set_exempt(exempt[0], false);
+            assert_eq!((after(44).await, after(2).await), (vec![], exempt));
+            let third = open_stale(2);
+            assert_eq!((after(28).await, after(2).await), (vec![], second));
+            assert_eq!(
+                (after(30).await, after(58).await, after(2).await),
+                (vec![third[0]], vec![], vec![third[1]])
+            );
+
+            after(400).await;
+            let fourth = open_stale(2);
+            assert_eq!(after(1).await, fourth);
+        };
+        tokio::select! {
+            () = play => assert_eq!(engine.router.counters.rebalanced.load(Ordering::Relaxed), 0),
+            () = reconnect(&engine) => {}
+        }
     }
 
     #[test]
-    fn no_client_is_closed_for_a_handled_loss_an_outgoing_one_or_a_crash() {
+    fn only_an_incoming_loss_closes_the_earlier_clients_whoever_listens() {
         simulate(async |network, [other, node]| {
-            let (closed, close) = closer(&node);
-            node.engine().sessions.open(close);
-            let events = node.events();
+            let (closed, close) = closer(node.engine());
+            let open = || node.engine().sessions.open(Arc::clone(&close));
+            let (earlier, _events) = (open(), node.events());
             lose_message(&other).await;
-            drop(events);
+            open();
+            sleep(Duration::from_secs(1)).await;
             lose_message(&node).await;
             network.set_rule(|_| None);
             other.stop().await;
             sleep(Duration::from_secs(100)).await;
-            assert_eq!(*closed.lock(), [0; 0]);
+            assert_eq!(*closed.lock(), [earlier]);
         });
     }
 }

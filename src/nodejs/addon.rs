@@ -256,8 +256,8 @@ impl NativeNode {
 
     /// The same for clients that keep reading.
     #[napi]
-    pub fn backlog_ceiling(&self) -> Result<f64> {
-        Ok(bridge::backlog_ceiling(&self.node()?) as f64)
+    pub fn backlog_ceiling(&self, heap_bytes: f64) -> Result<f64> {
+        Ok(bridge::backlog_ceiling(&self.node()?, heap_bytes as u64) as f64)
     }
 
     /// Reports the memory of all client backlogs, and the backlog size of each client that was evicted at the limit.
@@ -547,6 +547,12 @@ impl Namespace {
     #[napi]
     pub fn set_clients(&self, clients: u32) -> f64 {
         self.adapter.set_clients(clients as usize) as f64
+    }
+
+    /// Whether the namespace may come into use.
+    #[napi]
+    pub fn admit_first_client(&self) -> bool {
+        self.adapter.admit_first_client()
     }
 
     /// How many servers have the namespace, this one included.

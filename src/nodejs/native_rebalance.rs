@@ -52,6 +52,12 @@ impl NativeSessionTable {
         self.sessions.set_exempt(session as u64, is_exempt);
     }
 
+    /// Records the key of a session's client.
+    #[napi]
+    pub fn set_key(&self, session: f64, key: String) {
+        self.sessions.set_key(session as u64, &key);
+    }
+
     /// Whether a session that the engine has chosen is still to be closed.
     #[napi]
     pub fn claim(&self, session: f64) -> bool {

@@ -24,6 +24,10 @@ pub trait Platform: Send + Sync {
     fn container_id(&self) -> Option<String> {
         None
     }
+    /// The memory limit of this container, or else the machine's memory, in bytes. `None` if the system does not report it.
+    fn memory_limit(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The real operating system.
@@ -45,6 +49,13 @@ impl Platform for Os {
     #[expect(clippy::disallowed_methods, reason = "all servers have to write within the same millisecond")]
     fn wall_clock(&self) -> SystemTime {
         SystemTime::now()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn memory_limit(&self) -> Option<u64> {
+        let mut system = sysinfo::System::new().ok()?;
+        system.refresh_memory();
+        Some(system.cgroup_limits().map_or(system.total_memory(), |limits| limits.total_memory))
     }
 
     /// Containers on one machine differ in their network namespace. Virtual machines from one snapshot differ in their host name.

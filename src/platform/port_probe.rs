@@ -65,6 +65,14 @@ pub(crate) async fn is_refused(
     false
 }
 
+/// Whether the machine refuses a single probe within `time`. A second probe fetches the answer.
+pub(crate) async fn refuses_once(platform: &dyn Platform, addr: SocketAddr, time: Duration) -> bool {
+    let Some(mut socket) = platform.probe_socket(addr) else { return false };
+    socket.probe();
+    tokio::time::sleep(time).await;
+    socket.probe() == Some(Refusal::Host)
+}
+
 struct Prober {
     socket: Box<dyn ProbeSocket>,
     /// The socket reports a refusal only once.

@@ -83,6 +83,8 @@ struct Host {
     is_frozen: bool,
     /// How often the address of the server was changed.
     moves: u8,
+    /// The server whose original address this one has, after a swap.
+    swapped: Option<usize>,
     /// The server whose IP address this one has.
     beside: Option<usize>,
     failure_domain: Option<String>,
@@ -286,6 +288,11 @@ impl Simulation {
         self.packets.reject(from, to, is_rejecting);
     }
 
+    /// Gives a server a stateful firewall that ends in `reject`: its links work, but its port seems closed to every probe.
+    pub fn reject_probes(&mut self, server: usize) {
+        self.packets.reject_probes(server);
+    }
+
     /// Runs a future on a server while the whole cluster advances. Returns `None` if the future has not finished after `within`.
     pub fn on<T: Send + 'static, F: Future<Output = T> + 'static>(
         &mut self,
@@ -382,6 +389,19 @@ impl Simulation {
         self.host(server).beside = Some(other);
     }
 
+    /// Exchanges the addresses of two servers that do not run. So a crashed server can get a successor with another id.
+    pub fn swap_addresses(&mut self, one: usize, other: usize) {
+        let [first, second] = [one, other].map(|server| {
+            let host = self.host(server);
+            assert!(!host.is_running, "server {server} runs and keeps its address");
+            (host.swapped.or(Some(server)), host.moves)
+        });
+        for (server, address) in [(one, second), (other, first)] {
+            let host = self.host(server);
+            (host.swapped, host.moves) = address;
+        }
+    }
+
     /// Puts a server into a [rebalancing](NodeBuilder::rebalance) pool. It applies from the next start.
     pub fn set_pool(&mut self, server: usize, name: &str) {
         self.host(server).pool = Some(name.to_owned());
@@ -454,7 +474,8 @@ impl Simulation {
 
     /// The address of a server, also before its start.
     pub fn address(&mut self, server: usize) -> SocketAddr {
-        let [high, low] = u16::try_from(server + 1).expect("a simulation has fewer servers").to_be_bytes();
+        let number = self.host(server).swapped.unwrap_or(server);
+        let [high, low] = u16::try_from(number + 1).expect("a simulation has fewer servers").to_be_bytes();
         if let Some(other) = self.host(server).beside {
             return SocketAddr::new(self.address(other).ip(), PORT + u16::from(low));
         }

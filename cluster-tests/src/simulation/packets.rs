@@ -66,6 +66,8 @@ struct Inner {
     firewalled: BTreeSet<usize>,
     /// The paths on which the receiver's firewall rejects all packets.
     rejected: BTreeSet<(usize, usize)>,
+    /// The servers whose firewalls pass links, and reject probes.
+    stateful: BTreeSet<usize>,
     traffic: Traffic,
     /// Counts packets and bound sockets.
     number: u64,
@@ -131,6 +133,10 @@ impl Packets {
     pub(super) fn reject(&self, from: usize, to: usize, is_rejecting: bool) {
         let rejected = &mut self.0.lock().rejected;
         _ = if is_rejecting { rejected.insert((from, to)) } else { rejected.remove(&(from, to)) };
+    }
+
+    pub(super) fn reject_probes(&self, server: usize) {
+        self.0.lock().stateful.insert(server);
     }
 
     /// Makes a server's machine refuse packets to an address at which no process ever listens.
@@ -268,7 +274,8 @@ impl Inner {
         let rule = self.rules.entry((source, target)).or_default();
         let bytes_per_second = self.bytes_per_second.get(&(source, target)).copied().unwrap_or_default();
         let copies: Vec<_> = rule.copies(&mut path.random).filter(|_| data.len() <= MTU).collect();
-        if !copies.is_empty() && self.rejected.contains(&(source, target)) {
+        let is_new_flow = packet.refused_at.is_some() && self.stateful.contains(&target);
+        if !copies.is_empty() && (is_new_flow || self.rejected.contains(&(source, target))) {
             self.traffic.lost += 1;
             return self.refuse(to, now + LATENCY.start, &packet);
         }

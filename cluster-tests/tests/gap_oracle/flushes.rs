@@ -185,6 +185,21 @@ fn a_client_gets_the_flushed_message_of_a_server_that_its_own_has_never_seen() {
 }
 
 #[test]
+fn an_instant_restart_under_another_id_delays_no_flush_and_no_verdict_for_long() {
+    directed(async |world| {
+        go_away(world).await;
+        let began = world.now();
+        world.supervise(0).await;
+        world.say(1, Some(LOBBY), Source::Adapter);
+        assert_eq!(flush(world, 1).await.0, Ok(()));
+        assert!(world.now() - began < 3 * SECOND, "{:?}", world.now() - began);
+        assert_eq!(reconnect(world, 0).await, [""; 0]);
+        // The page opens one of its rooms late.
+        assert!(world.now() - began < 8 * SECOND, "{:?}", world.now() - began);
+    });
+}
+
+#[test]
 fn a_loss_fails_one_flush() {
     lose_queue(false);
 }

@@ -32,6 +32,7 @@ fn every_verdict_is_right_when_faults_overlap() {
                 share_hosts(world);
             }
             (world.flush_rate, world.emits_late) = (100, true);
+            world.has_supervisor = matches!(seed % 6, 1 | 3) && seed % 12 != 7;
             for _ in 0..FAULTS {
                 while world.serving().len() < if hosts == NODES { 5 } else { 4 } {
                     start_one(world).await;
@@ -86,6 +87,9 @@ pub(super) async fn overlap(world: &mut World<'_>) {
         let client = world.cluster.pick(0..CLIENTS as u64) as usize;
         match world.cluster.pick(0..7) {
             0 if has_others => world.drain(server),
+            1 | 3 if has_others && world.has_supervisor && !world.unused().is_empty() => {
+                world.supervise(server).await
+            }
             1 if has_others => world.kill(server).await,
             2 if has_others => silences.push(silence(world).await),
             // A new server is ready only when it has reached the others or has stopped waiting for them.

@@ -58,6 +58,8 @@ pub(super) struct World<'c> {
     pub(super) job_rate: u64,
     /// Whether a process goes on with an emitter after its drain.
     pub(super) emits_late: bool,
+    /// Whether a crash among overlapping faults is [supervised](Self::supervise). Each server then needs a host of its own.
+    pub(super) has_supervisor: bool,
     pub(super) guests: Guests,
     /// The errors with which emitters have ended.
     pub(super) emitter_errors: Vec<String>,
@@ -195,6 +197,7 @@ impl<'c> World<'c> {
             jobs: BTreeMap::new(),
             job_rate: 0,
             emits_late: false,
+            has_supervisor: false,
             guests: Guests::default(),
             emitter_errors: Vec::new(),
             plain: BTreeMap::new(),
@@ -301,6 +304,14 @@ impl<'c> World<'c> {
         self.history.crashes.insert(process, self.now());
         self.history.kills.insert(format!("s{server}"), self.now());
         self.reconnect_clients(server);
+    }
+
+    /// Kills a server, and starts an unused one at its address in the same instant.
+    pub(super) async fn supervise(&mut self, server: usize) {
+        let successor = self.pick(&self.unused());
+        self.kill(server).await;
+        self.cluster.simulation().swap_addresses(server, successor);
+        self.start(successor, 0).await;
     }
 
     /// Kills a server and takes its address away, so that no probe finds its port closed.

@@ -479,7 +479,8 @@ fn with_capped_answers(seed: u64, servers: usize) -> Deployment {
     hosts.simulation.use_service(Service::with_max_records(1));
     for server in 0..servers {
         hosts.simulation.start(server, 0);
-        assert!(hosts.is_ready_within(server, 3 * SECOND));
+        // The first one waits to be dialled.
+        assert!(hosts.is_ready_within(server, if server == 0 { 4 * SECOND } else { 3 * SECOND }));
         assert_eq!(hosts.links(server), server, "a new server is not ready alone");
     }
     hosts

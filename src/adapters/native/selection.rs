@@ -14,7 +14,7 @@ use crate::engine::{CLOSE, OutgoingRequest, Targets, everyone};
 use crate::quic::wire::flags::{BROADCAST, VOLATILE};
 use crate::quic::wire::{BroadcastHeader, FrameError, Names, Op, PayloadKind};
 
-/// Why a message, command or request about clients was not sent. It had no effect on any server.
+/// Why a message, command or request about clients was not sent. It had no effect on any other server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EmitError {
     /// A room name is invalid. Nothing was sent.
@@ -32,8 +32,8 @@ pub enum EmitError {
     /// were others. Nothing was sent.
     #[error("the event cannot be sent: {0}")]
     Data(String),
-    /// The message exceeds [`max_frame_bytes`](crate::config::LinkConfig::max_frame_bytes), and there are other servers. Nothing was
-    /// sent.
+    /// The message exceeds [`max_frame_bytes`](crate::config::LinkConfig::max_frame_bytes), and another server needs it. A broadcast
+    /// has reached only the local clients, and anything else nobody.
     #[error(
         "the message is larger than a frame may be: the limit is {limit} bytes (ROOMCAST_MAX_FRAME_BYTES)"
     )]
@@ -223,10 +223,9 @@ impl<'a> Selection<'a> {
         let (router, engine) = (self.inner.router(), self.inner.engine());
         let header = BroadcastHeader { kind, attachments, ..self.header() };
         let payload_len = payload.len() + engine.replay.offset_bytes();
-        self.check(&header, payload_len)?;
-        if self.local {
+        if let Some(result) = self.ends_here(&header, payload_len)? {
             engine.broadcast(&router.id, &header, &payload, None, None);
-            return Ok(Receipt::default());
+            return result;
         }
         let (ns, source) = (self.inner.ns(), crate::engine::replay::Source::Event);
         let rooms = router.event_rooms(ns, &self.rooms);
@@ -260,8 +259,9 @@ impl<'a> Selection<'a> {
     pub async fn emit_wait(self, message: impl Into<Bytes>) -> Result<Receipt, EmitError> {
         self.check_names()?;
         let message = message.into();
-        self.check(&self.header(), message.len())?;
-        self.inner.router().has_capacity().await;
+        if !matches!(self.ends_here(&self.header(), message.len())?, Some(Err(_))) {
+            self.inner.router().has_capacity().await;
+        }
         self.send(&message)
     }
 
@@ -272,14 +272,22 @@ impl<'a> Selection<'a> {
         Ok(self.rooms.iter().chain(&self.except).try_for_each(|room| router.check_room(room))?)
     }
 
-    /// Checks whether the message fits into a frame, if it is for other servers.
+    /// The result of a message that only local clients get. Fails if nobody gets it.
     #[inline]
-    fn check(&self, header: &BroadcastHeader<'_>, payload_len: usize) -> Result<(), EmitError> {
+    fn ends_here(
+        &self,
+        header: &BroadcastHeader<'_>,
+        payload_len: usize,
+    ) -> Result<Option<Result<Receipt, EmitError>>, EmitError> {
         if self.local || self.is_nobody() {
-            return Ok(());
+            return Ok(Some(Ok(Receipt::default())));
         }
         check_in_cluster(self.inner.engine())?;
-        Ok(self.inner.router().check(header, &[], payload_len)?)
+        match self.inner.router().check_broadcast(self.inner.ns(), header, payload_len) {
+            Ok(()) => Ok(None),
+            Err(error @ FrameError::TooLarge { .. }) => Ok(Some(Err(error.into()))),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn is_nobody(&self) -> bool {
@@ -294,12 +302,12 @@ impl<'a> Selection<'a> {
             return Ok(Receipt::default());
         }
         let header = self.header();
-        self.check(&header, message.len())?;
+        let local_result = self.ends_here(&header, message.len())?;
         let filter =
             Filter { rooms: &header.rooms, except: &header.except, sender: self.sender, ..Filter::default() };
         self.inner.each(&filter, |client| self.inner.deliver_to(client, message));
-        if self.local {
-            return Ok(Receipt::default());
+        if let Some(result) = local_result {
+            return result;
         }
         let (ns, mut rooms) = (self.inner.ns(), SmallVec::<RoomKey, 4>::new());
         self.rooms.iter().for_each(|room| rooms.push(ns.room(room)));

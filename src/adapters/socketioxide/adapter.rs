@@ -49,7 +49,8 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if self.ctr.has_replay {
             self.ctr.engine.replay.keep().map_err(|reason| StartError::Config(reason.into()))?;
         }
-        let handle = AdapterHandle::new(&self.ctr.engine, &self.ns)?;
+        self.ctr.engine.adapters.admit(&self.ns)?;
+        let handle = AdapterHandle::kept(&self.ctr.engine, &self.ns);
         let _ = self.me.set(Arc::downgrade(self));
         handle.has_server(self.server.as_str(), true);
         // Set even without clients, because socketioxide does not report when the first one connects.

@@ -29,7 +29,7 @@
 //! client waits forever. So move slow work out of that handler with `tokio::spawn`.
 //!
 //! Limit the state that clients can create. If clients choose room names, limit the number of rooms per client, because every server
-//! stores them. socketioxide keeps a dynamic namespace forever, also if a client chose its name. At the namespace limit, new namespaces
+//! stores them. socketioxide keeps a dynamic namespace forever, also if a client chose its name. While too many have clients, new ones
 //! are rejected and logged, and the client gets no response.
 //!
 //! All servers must use the same parser. Broadcasts from a server with a different parser are dropped, and a warning is logged.

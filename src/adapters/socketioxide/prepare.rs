@@ -117,7 +117,7 @@ async fn run(socket: Arc<Socket>, own: SocketRef, function: impl Future<Output =
     };
     socket.extensions.insert::<Preparing<Adapter>>(Arc::new(Mutex::new(Some(deferred))));
     if let Some(set_again) = socket.extensions.remove::<SetAgain<Adapter>>() {
-        set_again(&own);
+        set_again(Arc::clone(&socket));
     }
     supervise(socket.ns(), function).await.inspect_err(|_| drop(take_deferred(&socket)))?;
     tasks::spawn(async move {

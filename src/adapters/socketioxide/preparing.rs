@@ -9,8 +9,6 @@ use socketioxide_core::adapter::Room;
 use socketioxide_core::packet::Packet;
 use tokio::sync::oneshot;
 
-use super::socket::SocketRef;
-
 /// Lives in a socket's extensions until that moment. `None` afterwards, for a thread that has fetched it just before.
 pub(super) type Preparing<A> = Arc<Mutex<Option<Deferred<A>>>>;
 
@@ -31,7 +29,7 @@ pub(super) struct Deferred<A: Adapter> {
 }
 
 /// Moves the disconnect handler that a middleware has set into [`Deferred`]. Lives in the socket's extensions.
-pub(super) type SetAgain<A> = Arc<dyn Fn(&SocketRef<A>) + Send + Sync>;
+pub(super) type SetAgain<A> = Arc<dyn Fn(Arc<Socket<A>>) + Send + Sync>;
 
 /// The rooms of a socket whose client has left during `prepare`, in its extensions.
 #[derive(Clone)]

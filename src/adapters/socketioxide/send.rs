@@ -44,7 +44,19 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
     /// Delivers a packet to the selected local sockets, and queues it for other servers.
     pub(super) fn emit(&self, packet: Packet, opts: &BroadcastOptions) -> Result<(), BroadcastError> {
         self.check_name(&packet).map_err(AdapterError::from)?;
-        let (engine, message) = (&self.ctr.engine, self.message(&packet, opts).map_err(AdapterError::from)?);
+        let (engine, mut refusal) = (&self.ctr.engine, None);
+        let mut message = self.encode_message(&packet, opts).map_err(AdapterError::from)?;
+        if let Some((request, payload)) = &message {
+            let bytes = payload.len() + engine.replay.offset_bytes();
+            let checked = match request.targets {
+                Targets::All => engine.router.check_broadcast(&self.ns, &request.to, bytes),
+                _ => engine.rpc.check(request, bytes),
+            };
+            match checked.map_err(EmitError::from) {
+                Err(error @ EmitError::TooLarge { .. }) => (message, refusal) = (None, Some(error)),
+                checked => checked.map_err(|error| AdapterError::from(AskError::from(error)))?,
+            }
+        }
         let deliver = |gate: Option<&mut Gate<'_>>| {
             self.locally(opts, |local_opts| self.deliver_locally(packet, local_opts, None, gate))
                 .unwrap_or(Ok(()))
@@ -78,6 +90,9 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         if let Err(errors) = &delivered {
             self.locally(opts, |opts| self.dropped(opts, errors));
         }
+        if let Some(error) = refusal {
+            return Err(AdapterError::from(AskError::from(error)).into());
+        }
         // Only now, because the node may leave while the message is being queued.
         if is_for_others {
             self.ctr.check_in_cluster(&self.ns).map_err(AdapterError::from)?;
@@ -106,14 +121,23 @@ impl<E: SocketEmitter> RoomcastAdapter<E> {
         packet: &Packet,
         opts: &'a BroadcastOptions,
     ) -> Result<Option<(OutgoingRequest<'a>, Bytes)>, AskError> {
-        let Some(mut request) = self.build_request(Op::Deliver, opts, &[]) else { return Ok(None) };
-        let (payload, attachments) = encode_value(event(packet)?);
-        request.to.attachments = attachments;
+        let Some((request, payload)) = self.encode_message(packet, opts)? else { return Ok(None) };
         self.ctr
             .engine
             .rpc
             .check(&request, payload.len() + self.ctr.engine.replay.offset_bytes())
             .map_err(EmitError::from)?;
+        Ok(Some((request, payload)))
+    }
+
+    fn encode_message<'a>(
+        &'a self,
+        packet: &Packet,
+        opts: &'a BroadcastOptions,
+    ) -> Result<Option<(OutgoingRequest<'a>, Bytes)>, AskError> {
+        let Some(mut request) = self.build_request(Op::Deliver, opts, &[]) else { return Ok(None) };
+        let (payload, attachments) = encode_value(event(packet)?);
+        request.to.attachments = attachments;
         Ok(Some((request, payload)))
     }
 

@@ -118,8 +118,7 @@ struct Selector {
 }
 
 impl Namespace {
-    /// Adds a namespace to the cluster. `has_replay` enables replay for reconnecting clients. Fails if the path is invalid, or if there are too
-    /// many namespaces.
+    /// Adds a namespace to the cluster. `has_replay` enables replay for reconnecting clients. Fails if the path is invalid.
     pub fn open(
         node: &Node,
         ns: &str,
@@ -132,7 +131,7 @@ impl Namespace {
         if has_replay {
             node.engine().replay.keep()?;
         }
-        let handle = AdapterHandle::new(node.engine(), &NamespaceId::of_user(ns)?)?;
+        let handle = AdapterHandle::kept(node.engine(), &NamespaceId::of_user(ns)?);
         handle.has_server(server, true);
         // Always, because `serverCount()` counts the servers that have the namespace.
         handle.has_namespace(true);
@@ -229,6 +228,11 @@ impl Namespace {
         self.handle.engine.router.clock.now_us()
     }
 
+    /// Whether the namespace may come into use.
+    pub fn admit_first_client(&self) -> bool {
+        self.handle.engine.adapters.admit(&self.handle.ns).is_ok()
+    }
+
     /// The number of Socket.IO servers with this namespace, this one included.
     pub fn servers(&self) -> usize {
         self.handle.servers_elsewhere() + servers_here(&self.handle)
@@ -237,8 +241,22 @@ impl Namespace {
     /// Checks whether other servers can accept a request or command from the binding. Called before local delivery, so that it reaches all
     /// servers or none.
     pub fn check(&self, header: &[u8], payload_len: usize) -> Result<()> {
-        let Command::OutgoingRequest(.., names, to) = from_slice(header)? else { return Ok(()) };
-        self.check_header(&names, &self.header(&to), payload_len)
+        match from_slice(header)? {
+            Command::OutgoingRequest(.., names, to) => {
+                self.check_header(&names, &self.header(&to), payload_len)
+            }
+            Command::Emit(to) => self.check_broadcast(&self.header(&to), payload_len),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_broadcast(&self, to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
+        Ok(self
+            .handle
+            .engine
+            .router
+            .check_broadcast(&self.handle.ns, to, payload_len)
+            .map_err(EmitError::from)?)
     }
 
     fn check_header(&self, names: &[String], to: &BroadcastHeader<'_>, payload_len: usize) -> Result<()> {
@@ -304,7 +322,7 @@ impl Namespace {
     /// Sends a broadcast that the binding has delivered to its own clients.
     fn publish(&self, source: Source, to: &Selector, payload: &Bytes) -> Result<()> {
         let (engine, ns, header) = (&self.handle.engine, &self.handle.ns, self.header(to));
-        self.check_header(&[], &header, payload.len()).inspect_err(|_| {
+        self.check_broadcast(&header, payload.len()).inspect_err(|_| {
             if header.flags & VOLATILE == 0 {
                 self.unsent(Some(&to.rooms));
             }

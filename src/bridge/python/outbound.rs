@@ -17,7 +17,7 @@ use crate::engine::replay::{Publication, Source};
 use crate::engine::{Adapter, OutgoingRequest, Targets, everyone};
 use crate::quic::wire::events::check_emitted;
 use crate::quic::wire::flags::SOCKET_ID;
-use crate::quic::wire::{BroadcastHeader, Op};
+use crate::quic::wire::{BroadcastHeader, FrameError, Op};
 
 /// An encoded event with its recipients.
 pub struct Event {
@@ -50,7 +50,12 @@ impl Clients {
             return Ok(());
         }
         let engine = self.table.engine();
-        engine.router.check(&header, &[], payload.len()).map_err(EmitError::from)?;
+        if let Err(error) = engine.router.check_broadcast(self.table.ns(), &header, payload.len()) {
+            if matches!(error, FrameError::TooLarge { .. }) {
+                self.deliver(&header, payload, None, None);
+            }
+            return Err(EmitError::from(error).into());
+        }
         let route = engine.router.event_rooms(self.table.ns(), &header.rooms);
         let payload_len = payload.len() + engine.replay.offset_bytes();
         engine.recovery_offsets.attach(&engine.router, &header, payload_len, |marked| {

@@ -28,6 +28,12 @@ impl AdapterHandle {
         Ok(Self { engine: Arc::clone(engine), ns: ns.clone(), id })
     }
 
+    /// See [`reserve_kept`](super::table::AdapterTable::reserve_kept).
+    #[cfg(any(feature = "socketioxide", feature = "bridge"))]
+    pub(crate) fn kept(engine: &Arc<Engine>, ns: &NamespaceId) -> Self {
+        Self { engine: Arc::clone(engine), ns: ns.clone(), id: engine.adapters.reserve_kept() }
+    }
+
     /// Registers the adapter. From now on it receives other servers' messages and requests for the namespace.
     pub(crate) fn begin(&self, adapter: Weak<dyn Adapter>) {
         self.engine.adapters.add(&self.ns, self.id, adapter.clone());

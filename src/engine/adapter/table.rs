@@ -1,5 +1,6 @@
 //! The adapters of this server, by namespace. The table holds them weakly, and never calls one while it is locked.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
@@ -8,7 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Adapter;
-use crate::base::hash::HashMap;
+use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::{IdError, NamespaceId, RoomKey};
 use crate::engine::presence::{PresenceSource, PresenceSources};
 #[cfg(feature = "events")]
@@ -20,6 +21,8 @@ pub(crate) struct AdapterTable {
     namespaces: RwLock<Namespaces>,
     /// The maximum number of namespaces.
     limit: usize,
+    /// How many more namespaces may come into use before those in use are counted again.
+    spare: AtomicUsize,
     /// Held while the native API opens a namespace.
     pub(crate) opening: Mutex<()>,
     /// When a Socket.IO server last closed. Its disconnect handlers may still emit after that.
@@ -60,6 +63,7 @@ impl AdapterTable {
         Self {
             namespaces: RwLock::default(),
             limit,
+            spare: AtomicUsize::new(0),
             opening: Mutex::default(),
             closed: Mutex::default(),
             departures: Notify::new(),
@@ -111,6 +115,32 @@ impl AdapterTable {
         }
         namespaces.last_id += 1;
         Ok(namespaces.last_id)
+    }
+
+    /// Like [`reserve`](Self::reserve) without a limit, for a framework that keeps its namespaces without clients. It calls [`admit`](Self::admit).
+    #[cfg(any(feature = "socketioxide", feature = "bridge"))]
+    pub(crate) fn reserve_kept(&self) -> u64 {
+        let mut namespaces = self.namespaces.write();
+        namespaces.last_id += 1;
+        namespaces.last_id
+    }
+
+    /// Lets a namespace come into use, unless too many others have clients.
+    #[cfg_attr(
+        not(any(feature = "socketioxide", feature = "bridge")),
+        expect(dead_code, reason = "only frameworks keep namespaces")
+    )]
+    pub(crate) fn admit(&self, ns: &NamespaceId) -> Result<(), IdError> {
+        if self.spare.try_update(Ordering::Relaxed, Ordering::Relaxed, |spare| spare.checked_sub(1)).is_ok() {
+            return Ok(());
+        }
+        let used =
+            self.all().into_iter().filter(|(path, adapter)| **path != *ns.path() && adapter.clients() > 0);
+        let used: HashSet<_> = used.map(|(path, _)| path).collect();
+        let spare =
+            self.limit.checked_sub(used.len() + 1).ok_or(IdError::TooManyNamespaces { limit: self.limit })?;
+        self.spare.store(spare, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Adds an adapter with an id from [`reserve`](Self::reserve).

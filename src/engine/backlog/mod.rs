@@ -60,6 +60,8 @@ const LAST_POLL_TIME: Duration = Duration::from_secs(1);
 const LAST_POLL_PAUSE: Duration = Duration::from_millis(20);
 /// With the default limit, clients that keep reading may together have this many times as much.
 const BURST_FACTOR: usize = 8;
+/// But at most this part of the process's memory, which also has their copies in the web server, and garbage.
+const MEMORY_DIVISOR: u64 = 8;
 /// A client counts as reading for this long after it has fallen behind, or its transport has written something.
 const READING_TIME: Duration = Duration::from_secs(5);
 /// Below the ceiling, the clients are searched at most this often.
@@ -169,6 +171,12 @@ impl Backlogs {
     pub(crate) fn set_limit(&self, bytes: usize, is_default: bool) {
         self.limit.store(bytes, Ordering::Relaxed);
         self.ceiling.store(if is_default { BURST_FACTOR * bytes } else { bytes }, Ordering::Relaxed);
+    }
+
+    /// Lowers the ceiling to a share of a limit of this process's memory, but not below the limit for all clients.
+    pub(crate) fn fit_into(&self, memory_bytes: u64) {
+        let share = usize::try_from(memory_bytes / MEMORY_DIVISOR).unwrap_or(usize::MAX);
+        self.ceiling.fetch_min(share.max(self.limit.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
 
     /// The backlog of a new session. It counts once its transport is [observed](Backlog::set_observed).
@@ -707,6 +715,18 @@ mod tests {
         assert_eq!((reading.is_evicted(), stalled.is_evicted(), held(all)), (false, true, 80));
         send(1, &[&reading]);
         assert!(reading.is_evicted());
+    }
+
+    #[tokio::test]
+    async fn the_ceiling_is_an_eighth_of_the_memory_between_the_limit_and_eight_times_that() {
+        let all = &server().backlogs;
+        for (memory, is_default, ceiling) in
+            [(100, true, 64), (1024, true, 128), (9000, true, 512), (9000, false, 64)]
+        {
+            all.set_limit(64, is_default);
+            all.fit_into(memory);
+            assert_eq!(all.ceiling.load(Ordering::Relaxed), ceiling);
+        }
     }
 
     #[tokio::test(start_paused = true)]

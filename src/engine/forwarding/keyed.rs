@@ -17,8 +17,6 @@ use crate::engine::keys::{Key, KeyError, KeyUse, Keys};
 
 /// The holder's answer to an offer. Any other server ends the stream instead.
 const ACCEPTED: u8 = 1;
-/// After this many offers in vain, a server takes a free key itself. A holder that releases the key also declines.
-const MAX_DECLINES: u32 = 4;
 
 pub(crate) enum Route {
     Here(KeyUse),
@@ -36,7 +34,6 @@ impl Forwarder {
     ) -> Result<Route, KeyError> {
         let mut search = self.keys.search(key.clone(), purpose);
         let route = async {
-            let mut declines = 0;
             loop {
                 let holder = match search.place().await? {
                     Place::Here(key_use) => return Ok(Route::Here(key_use)),
@@ -47,10 +44,7 @@ impl Forwarder {
                     offered = self.offer(holder, &key, purpose, client) => match offered {
                         Some(stream) => return Ok(Route::Elsewhere(holder, stream)),
                         None => {
-                            declines += 1;
-                            if declines == MAX_DECLINES {
-                                search.stop_spreading();
-                            }
+                            search.note_decline(holder);
                             search.pause().await?;
                         }
                     },
@@ -90,7 +84,7 @@ pub(super) async fn admit(keys: &Arc<Keys>, stream: &mut Stream) -> io::Result<K
     stream.read_exact(&mut name).await?;
     let key = Key::new(str::from_utf8(&name).map_err(io::Error::other)?).map_err(io::Error::other)?;
     let declined = || io::Error::other("this server does not hold the key");
-    if !keys.takes_requests() {
+    if !keys.takes_request_for(&key) {
         return Err(declined());
     }
     let mut search = keys.search(key, if is_client == 1 { Purpose::Client } else { Purpose::Request });

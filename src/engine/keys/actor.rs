@@ -16,7 +16,8 @@ use super::{Keys, ReleaseReason};
 use crate::base::ids::{Incarnation, InstanceId, PeerSlot};
 use crate::engine::rpc::{OutgoingRequest, Rpc, Targets, everyone, servers};
 use crate::peers::peer::{Peer, count};
-use crate::quic::wire::keys::{KEYS_EVENT, KeyMessage, Role};
+use crate::quic::wire::extensions::Extension;
+use crate::quic::wire::keys::{KEYS_EVENT, KeyMessage, Role, Testimony};
 use crate::quic::wire::{Op, PayloadKind, decode_body, encode_body};
 use crate::rooms::actor::{Ping, Stop};
 
@@ -183,8 +184,9 @@ impl KeyActor {
         let clock = &keys.router.clock;
         let now = Now { ms: clock.now_ms(), unix_us: keys.router.incarnation.0 + clock.now_us() };
         let gaps = std::mem::take(&mut *keys.overflows.lock()).into_iter().map(Input::Gap);
+        let pause = keys.take_pause().map(Input::Pause);
         let wishes = keys.take_wishes().into_iter().map(|(key, wish)| Input::Want(key, wish));
-        let outputs = self.table.write().handle(gaps.chain(wishes).chain(inputs), now);
+        let outputs = self.table.write().handle(gaps.chain(wishes).chain(pause).chain(inputs), now);
         let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for output in outputs {
             match output {
@@ -193,12 +195,16 @@ impl KeyActor {
                 Output::Conflict(key) => {
                     keys.begin_release(&mut keys.state.lock(), key, ReleaseReason::Conflict)
                 }
+                Output::Certain => keys.end_doubt(),
                 Output::Changed(key) => keys.state.lock().waiters.wake(key),
                 Output::Violation => count(&keys.router.counters.violations, 1),
             }
         }
         keys.table_changed.notify_waiters();
-        for (to, messages) in frames {
+        for (to, mut messages) in frames {
+            if self.peers.get(&to).is_some_and(|peer| !peer.knows(Extension::KeyDoubts)) {
+                messages.retain(|message| !message.is_about_doubt());
+            }
             messages.chunks(FRAME_MESSAGES).for_each(|messages| self.send(to, messages));
         }
     }
@@ -251,7 +257,18 @@ impl Handler<Received> for KeyActor {
         }
         inputs.extend(replaced);
         match payload.map(|payload| decode_body::<Vec<KeyMessage>>(&payload)) {
-            Some(Ok(messages)) => inputs.extend(messages.into_iter().map(|it| Input::Message(from, it))),
+            Some(Ok(mut messages)) => {
+                // A server of 0.11.0 shows only the keys that it still holds, and its snapshot has to do for a testimony.
+                let doubt = self.table.read().doubt().filter(|_| !peer.knows(Extension::KeyDoubts));
+                if let Some(doubt) = doubt.filter(|_| messages.contains(&KeyMessage::Synced)) {
+                    messages.push(KeyMessage::Testimony(Testimony {
+                        doubt,
+                        watched_ms: 0,
+                        was_paused: true,
+                    }));
+                }
+                inputs.extend(messages.into_iter().map(|it| Input::Message(from, it)));
+            }
             // A snapshot would be just as unreadable.
             Some(Err(_)) => count(&keys.router.counters.violations, 1),
             None => inputs.push(Input::Gap(from)),

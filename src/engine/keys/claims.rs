@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::doubt::{Doubt, Pause, Watch};
 use super::electorate::{Change, Electorate, Own, Sighting};
 use super::holdings::MAX_KEYS;
 use super::spread::Counts;
@@ -27,6 +28,7 @@ pub(super) enum Input {
     Message(InstanceId, KeyMessage),
     /// Messages from this server may have been lost.
     Gap(InstanceId),
+    Pause(Pause),
     /// What this server wants of a key from now on.
     Want(KeyId, Wish),
 }
@@ -46,6 +48,8 @@ pub(super) enum Output {
     Won(KeyId),
     /// Another server holds the key too, and has taken it later.
     Conflict(KeyId),
+    /// The doubt after a pause is over. A conflict has preceded this for each key that is lost.
+    Certain,
     /// The result of [`ClaimTable::find`] may have changed for this key, or with `None` for any.
     Changed(Option<KeyId>),
     /// A server has announced more than [`MAX_REMOTE_KEYS`], and the rest is ignored.
@@ -98,6 +102,9 @@ pub(super) struct ClaimTable {
     claims: HashMap<KeyId, Claim>,
     last_claim: u64,
     remotes: BTreeMap<InstanceId, Remote>,
+    pauses: u64,
+    doubt: Option<Doubt>,
+    watch: Watch,
     now: Now,
     out: Vec<Output>,
 }
@@ -116,6 +123,9 @@ impl ClaimTable {
             claims: HashMap::default(),
             last_claim: 0,
             remotes: BTreeMap::new(),
+            pauses: 0,
+            doubt: None,
+            watch: Watch::default(),
             now: Now { ms: 0, unix_us: 0 },
             out: Vec::new(),
         }
@@ -134,18 +144,20 @@ impl ClaimTable {
                 Input::Message(from, message) if self.electorate.is_addressed(from) => {
                     self.receive(from, message)
                 }
-                Input::Gap(from) if self.electorate.is_addressed(from) => {
-                    self.electorate.set_synced(from, false);
-                    self.remotes.entry(from).or_default().unconfirmed = None;
-                    self.update_members();
-                    self.send_snapshot(from, true);
-                }
+                Input::Gap(from) if self.electorate.is_addressed(from) => self.sync_again(from),
+                Input::Pause(pause) => self.begin_doubt(pause),
                 // If that server counts again, the two exchange snapshots.
                 Input::Message(..) | Input::Gap(_) => {}
                 Input::Want(key, wish) => self.want(key, wish),
             }
         }
+        self.end_doubt();
         std::mem::take(&mut self.out)
+    }
+
+    /// The number of the open doubt.
+    pub(super) fn doubt(&self) -> Option<u64> {
+        self.doubt.as_ref().map(|doubt| doubt.number)
     }
 
     /// After an outage, two servers may hold a key. The later one keeps it.
@@ -162,13 +174,16 @@ impl ClaimTable {
     }
 
     /// The server to which a closing one sends the requests for a free key.
-    pub(super) fn successor(&self, key: KeyId) -> Option<InstanceId> {
-        self.electorate.serving().max_by_key(|instance| rank(key, *instance))
+    pub(super) fn successor(&self, key: KeyId, declined: &[InstanceId]) -> Option<InstanceId> {
+        self.electorate.serving().max_by_key(|instance| (!declined.contains(instance), rank(key, *instance)))
     }
 
     /// The server that takes a free key, because this one has clearly more.
-    pub(super) fn emptier(&self, key: KeyId) -> Option<InstanceId> {
-        self.counts().emptier().max_by_key(|instance| rank(key, *instance))
+    pub(super) fn emptier(&self, key: KeyId, declined: &[InstanceId]) -> Option<InstanceId> {
+        self.counts()
+            .emptier()
+            .filter(|instance| !declined.contains(instance))
+            .max_by_key(|instance| rank(key, *instance))
     }
 
     /// Claims count too.
@@ -200,8 +215,35 @@ impl ClaimTable {
         }
     }
 
+    fn sync_again(&mut self, member: InstanceId) {
+        self.electorate.set_synced(member, false);
+        self.remotes.entry(member).or_default().unconfirmed = None;
+        self.update_members();
+        self.send_snapshot(member, true);
+    }
+
+    /// The others may have forgotten this server's claims and grants too.
+    fn begin_doubt(&mut self, pause: Pause) {
+        self.pauses += 1;
+        self.watch.note_pause(self.now.ms);
+        let mut doubt = Doubt::new(self.pauses, pause, &self.electorate, self.doubt.take(), self.now.ms);
+        doubt.keys.extend(self.held.keys());
+        self.doubt = Some(doubt);
+        Vec::from_iter(self.claims.keys().copied()).into_iter().for_each(|key| self.abandon(key));
+        Vec::from_iter(self.electorate.addressees()).into_iter().for_each(|member| self.sync_again(member));
+    }
+
+    fn end_doubt(&mut self) {
+        let Some(doubt) = &self.doubt else { return };
+        let Some(are_kept) = doubt.outcome(&self.electorate, self.now.ms) else { return };
+        self.out.extend(doubt.keys.iter().filter(|_| !are_kept).map(|key| Output::Conflict(*key)));
+        self.out.push(Output::Certain);
+        self.doubt = None;
+    }
+
     fn update_members(&mut self) {
         let changes = self.electorate.update(self.now.ms);
+        self.watch.follow(&self.electorate, self.now.ms);
         let mut freed = Vec::new();
         for change in &changes {
             match *change {
@@ -227,6 +269,7 @@ impl ClaimTable {
             return;
         }
         if self.held.remove(&key).is_some() || (wish == Wish::Nothing && self.claims.remove(&key).is_some()) {
+            self.doubt.iter_mut().for_each(|doubt| _ = doubt.keys.remove(&key));
             self.send_to_all(&KeyMessage::Freed { key });
             self.answer(key);
         }
@@ -283,10 +326,25 @@ impl ClaimTable {
             }
             KeyMessage::Holds { key, since_us } => self.on_holder(from, key, since_us),
             KeyMessage::Freed { key } => self.record(from, key, None),
+            KeyMessage::Doubt(number) => {
+                let testimony = self.watch.testify(from, number, self.now.ms);
+                self.out.push(Output::Send(from, KeyMessage::Testimony(testimony)));
+            }
+            KeyMessage::Taken { key } if self.held.contains_key(&key) => self.out.push(Output::Conflict(key)),
+            KeyMessage::Taken { .. } => {}
+            KeyMessage::Testimony(testimony) => {
+                self.doubt.iter_mut().for_each(|doubt| doubt.hear(from, testimony, self.now.ms));
+            }
         }
     }
 
     fn on_holder(&mut self, holder: InstanceId, key: KeyId, since_us: u64) {
+        let is_in_snapshot = self.remotes.get(&holder).is_some_and(|remote| remote.unconfirmed.is_some());
+        if is_in_snapshot && self.watch.was_taken(key, holder, since_us) {
+            self.out.push(Output::Send(holder, KeyMessage::Taken { key }));
+        } else {
+            self.watch.note_holder(key, holder, since_us, self.now.ms);
+        }
         self.abandon(key);
         // A grant from before this server had synced with the holder would otherwise count as a vote.
         for (claimant, interest) in Vec::from_iter(self.interests(key)) {
@@ -374,6 +432,7 @@ impl ClaimTable {
         let since_us = self.now.unix_us;
         self.claims.remove(&key);
         self.held.insert(key, since_us);
+        self.watch.note_holder(key, self.electorate.own.instance, since_us, self.now.ms);
         self.send_to_all(&KeyMessage::Holds { key, since_us });
         // Only for an adopted key. The other holder's announcement has passed, and its clock may be ahead.
         let own = (since_us, self.electorate.own.instance);
@@ -392,7 +451,8 @@ impl ClaimTable {
         self.out.extend(begin.chain(held).chain(claims).map(|message| Output::Send(to, message)));
         self.send_view(to, true);
         let end = [KeyMessage::Synced, KeyMessage::Seen(self.electorate.version_of(to))];
-        self.out.extend(end.map(|message| Output::Send(to, message)));
+        let doubt = self.doubt().map(KeyMessage::Doubt);
+        self.out.extend(end.into_iter().chain(doubt).map(|message| Output::Send(to, message)));
     }
 
     fn send_view(&mut self, to: InstanceId, is_repeated: bool) {

@@ -13,7 +13,7 @@ const MINORITY_MS: u64 = 60_000;
 /// A server that is heard this long after a report of its end has refuted the report.
 const REFUTED_MS: u64 = 1_000;
 /// The most servers that are known only from the views of others. Further ones are ignored.
-const MAX_MEMBERS: usize = 4096;
+pub(super) const MAX_MEMBERS: usize = 4096;
 
 /// The engine's evidence about a peer.
 #[derive(Debug, Clone)]
@@ -219,6 +219,20 @@ impl Electorate {
 
     pub(super) fn knows(&self, instance: InstanceId) -> bool {
         self.members.contains_key(&instance)
+    }
+
+    /// The members that may hold keys.
+    pub(super) fn running(&self) -> impl Iterator<Item = InstanceId> {
+        self.members.iter().filter(|(_, it)| it.standing == Standing::Running).map(|(instance, _)| *instance)
+    }
+
+    pub(super) fn is_running(&self, instance: InstanceId) -> bool {
+        self.members.get(&instance).is_some_and(|member| member.standing == Standing::Running)
+    }
+
+    /// Whether a member has ended, as opposed to being silent.
+    pub(super) fn is_over(&self, instance: InstanceId) -> bool {
+        self.members.get(&instance).is_some_and(Member::is_over)
     }
 
     /// The members that exchange messages with this server, or would but for an outage.

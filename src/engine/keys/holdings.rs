@@ -22,7 +22,8 @@ pub enum ReleaseReason {
     Idle,
     /// The server shuts down.
     Shutdown,
-    /// Another process has taken the key during a long outage. Do not save the key's state, which is outdated.
+    /// Another process has taken the key during a long outage, or none can rule that out after a long pause of this one. Do not save the key's
+    /// state, which may be outdated.
     Conflict,
     /// This process has clearly more keys than others, and [rebalancing](crate::KeysBuilder::rebalance) is on.
     Rebalance,
@@ -68,6 +69,8 @@ pub(super) struct Holding {
     pub(super) release: Option<ReleaseReason>,
     /// Set in the last step of its release, when the application has dropped its state.
     pub(super) is_dropped: bool,
+    /// Set after a pause of this process, until it knows that no other one has taken the key.
+    pub(super) is_in_doubt: bool,
     /// Set if a release has failed, which rebalancing would repeat at the cost of its clients.
     is_stuck: bool,
     proof: Proof,
@@ -116,6 +119,7 @@ impl Holdings {
                 requests: 0,
                 release: None,
                 is_dropped: false,
+                is_in_doubt: false,
                 is_stuck: false,
                 proof,
                 idle_since_ms: now_ms,
@@ -162,6 +166,10 @@ impl Holdings {
             (holding.scope, holding.disconnects) = Default::default();
             (holding.uses, holding.requests) = (0, 0);
         });
+    }
+
+    pub(super) fn set_doubt(&mut self, is_in_doubt: bool) {
+        self.all.values_mut().for_each(|holding| holding.is_in_doubt = is_in_doubt);
     }
 
     pub(super) fn mark_dropped(&mut self, key: KeyId) {

@@ -9,6 +9,7 @@
 
 pub(crate) mod actor;
 mod claims;
+mod doubt;
 mod electorate;
 mod holdings;
 pub(crate) mod release;
@@ -23,14 +24,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 
 use self::actor::{KeyActor, Wake};
 use self::claims::{ClaimTable, Status, Wish};
+use self::doubt::Pause;
 pub use self::holdings::ReleaseReason;
-use self::holdings::{Holdings, Proof};
+use self::holdings::{Holding, Holdings, Proof};
 use self::release::{Call, MAX_SAVES};
 use self::search::Waiters;
 use super::router::Router;
@@ -104,6 +106,11 @@ pub(crate) trait KeyHost: Send + Sync {
     /// Whether it routes requests by key, and has completed its start.
     fn takes_requests(&self) -> bool;
 
+    /// Whether a request would have to wait for its event loop.
+    fn is_blocked(&self) -> bool {
+        false
+    }
+
     /// Whether clients can reconnect to other servers without harm.
     fn can_move_clients(&self) -> bool;
 
@@ -146,11 +153,16 @@ struct State {
     waiters: Waiters,
     /// The keys whose [`Wish`] the actor has yet to read.
     changed: HashSet<KeyId>,
+    /// The total of this process's stalls at the last check, and the pause that the actor has yet to read.
+    stalled_for: Duration,
+    pause: Option<Pause>,
 }
 
 /// The keys of one server. It does nothing until it is [enabled](Self::enable), or another server asks it.
 pub(crate) struct Keys {
     router: Arc<Router>,
+    /// No other server takes a key during a shorter stall.
+    resume_window: Duration,
     settings: OnceLock<KeySettings>,
     /// Set before the first link. Only the actor changes the table.
     actor: OnceLock<(Addr<KeyActor>, Arc<RwLock<ClaimTable>>)>,
@@ -163,7 +175,7 @@ pub(crate) struct Keys {
     /// The turns of the release functions.
     turns: Arc<Semaphore>,
     has_lost_work: AtomicBool,
-    /// Wakes [`announced`](Self::announced).
+    /// Wakes [`announced`](Self::announced), and the releases that wait for the end of a doubt.
     table_changed: Notify,
     /// Set once this server knows all servers that may hold keys. No claim succeeds before.
     has_met_cluster: AtomicBool,
@@ -245,9 +257,10 @@ impl std::fmt::Debug for KeyUse {
 }
 
 impl Keys {
-    pub(super) fn new(router: Arc<Router>) -> Arc<Self> {
+    pub(super) fn new(router: Arc<Router>, resume_window: Duration) -> Arc<Self> {
         Arc::new(Self {
             router,
+            resume_window,
             settings: OnceLock::new(),
             actor: OnceLock::new(),
             state: Mutex::default(),
@@ -296,11 +309,17 @@ impl Keys {
         self.settings.get().is_some_and(|settings| settings.host.takes_requests())
     }
 
+    /// Whether it accepts another server's request for this key. A blocked server leaves a free key to that server.
+    pub(crate) fn takes_request_for(&self, key: &Key) -> bool {
+        let is_blocked = self.settings.get().is_some_and(|settings| settings.host.is_blocked());
+        self.takes_requests() && (!is_blocked || self.state.lock().holdings.get(key.id).is_some())
+    }
+
     /// Takes a key that no other process can know yet, without asking.
     pub(crate) fn adopt(self: &Arc<Self>, key: &Key) -> Result<(), KeyError> {
-        let mut state = self.state.lock();
+        let mut state = self.current_state();
         match state.holdings.get(key.id) {
-            Some(holding) if holding.release.is_some() => return Err(KeyError::Taken),
+            Some(holding) if holding.release.is_some() || holding.is_in_doubt => return Err(KeyError::Taken),
             Some(_) => {}
             None if state.phase == Phase::Closed => return Err(KeyError::Closing),
             None if matches!(self.read(|table| table.find(key.id)), Some(Status::Held(_))) => {
@@ -314,9 +333,11 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether this process is the holder, which it stays until its release function has ended.
+    /// Whether this process is the holder, which it stays until its release function has ended. False in a doubt or a conflict.
     pub(crate) fn holds(&self, key: &Key) -> bool {
-        self.state.lock().holdings.get(key.id).is_some_and(|holding| !holding.is_dropped)
+        let is_held =
+            |it: &Holding| !it.is_dropped && !it.is_in_doubt && it.release != Some(ReleaseReason::Conflict);
+        self.current_state().holdings.get(key.id).is_some_and(is_held)
     }
 
     /// Sends free keys to other servers from now on.
@@ -356,6 +377,18 @@ impl Keys {
             tracing::warn!(node = %self.router.id, %error,
                 "refused a request or a claim for a key; the metric roomcast_key_refusals_total counts further ones");
         }
+    }
+
+    /// The state, with its keys in [`doubt`] if this process has just been paused. The application may run before the actor does.
+    fn current_state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let total = self.router.clock.active.stalled_for();
+        let stall = total - std::mem::replace(&mut state.stalled_for, total);
+        if let Some(unsafe_time) = stall.checked_sub(self.resume_window) {
+            state.pause.get_or_insert(Pause { unsafe_ms: 0 }).unsafe_ms += unsafe_time.as_millis() as u64;
+            state.holdings.set_doubt(true);
+        }
+        state
     }
 
     fn enter(&self, phase: Phase) {
@@ -402,6 +435,18 @@ impl Keys {
             Phase::Serving if takes_requests => Role::Serving,
             Phase::Closed if state.holdings.len() == 0 => Role::Done,
             _ => Role::Passive,
+        }
+    }
+
+    fn take_pause(&self) -> Option<Pause> {
+        self.current_state().pause.take()
+    }
+
+    fn end_doubt(&self) {
+        let mut state = self.current_state();
+        if state.pause.is_none() {
+            state.holdings.set_doubt(false);
+            state.waiters.wake(None);
         }
     }
 

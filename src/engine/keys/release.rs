@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::holdings::Holding;
 use super::{Key, KeySettings, Keys, Phase, ReleaseReason, State};
 use crate::base::scope::Scope;
 use crate::base::tasks;
@@ -94,6 +95,11 @@ impl Keys {
         self.has_lost_work.load(Ordering::Acquire)
     }
 
+    /// Releases a key as rebalancing does, so that its clients reconnect after the save.
+    pub(crate) fn move_key(self: &Arc<Self>, key: &str) {
+        self.begin_release(&mut self.state.lock(), KeyId::of(key), ReleaseReason::Rebalance);
+    }
+
     pub(super) fn release_all(self: &Arc<Self>, reason: ReleaseReason) {
         let mut state = self.state.lock();
         for key in Vec::from_iter(state.holdings.iter().map(|(key, _)| key)) {
@@ -136,8 +142,8 @@ impl Keys {
             count(&self.router.counters.key_conflicts, 1);
             if self.conflict_warning.is_due() {
                 tracing::warn!(node = %self.router.id, key = ?key.name,
-                    "another process has taken a key of this one, whose unsaved changes are lost; the metric \
-                     roomcast_key_conflicts_total counts further keys");
+                    "another process has taken a key of this one, or none can rule that out after a pause, so its unsaved changes are \
+                     lost; the metric roomcast_key_conflicts_total counts further keys");
             }
         }
         if !state.holdings.begin_release(id, reason) {
@@ -171,6 +177,11 @@ impl Keys {
         self.state.lock().holdings.renew_scope(key.id);
         loop {
             let turn = if turn.is_some() { turn.take() } else { self.turn().await };
+            let is_in_doubt = |it: &Holding| it.is_in_doubt && it.release != Some(ReleaseReason::Conflict);
+            tasks::until(&self.table_changed, || {
+                !self.current_state().holdings.get(key.id).is_some_and(is_in_doubt)
+            })
+            .await;
             let Some(reason) = reason_in(&self.state.lock()) else { return };
             // No move is worth the work that still runs.
             let is_saved = !(is_cut_off && reason == ReleaseReason::Rebalance)

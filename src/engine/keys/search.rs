@@ -85,6 +85,8 @@ pub(crate) struct Search {
     purpose: Purpose,
     /// Whether a free key may go to an emptier server.
     spreads: bool,
+    /// The servers that have declined the request. They are not offered a free key again, unless this server cannot take it either.
+    declined: Vec<InstanceId>,
     deadline_ms: u64,
     pause_ms: u64,
     /// Set once it has had to wait.
@@ -100,6 +102,7 @@ impl Keys {
             key,
             purpose,
             spreads,
+            declined: Vec::new(),
             deadline_ms,
             pause_ms: FIRST_PAUSE_MS,
             changed: None,
@@ -120,9 +123,15 @@ impl Keys {
 }
 
 impl Search {
-    /// Takes a free key whatever the counts: another server has chosen this one, or the chosen one has declined.
+    /// Takes a free key whatever the counts: another server has chosen this one.
     pub(crate) fn stop_spreading(&mut self) {
         self.spreads = false;
+    }
+
+    pub(crate) fn note_decline(&mut self, server: InstanceId) {
+        if !self.declined.contains(&server) {
+            self.declined.push(server);
+        }
     }
 
     /// Cancel safe.
@@ -138,7 +147,7 @@ impl Search {
     /// The place, if it is known without a wait.
     pub(crate) fn look(&mut self) -> Result<Option<Place>, KeyError> {
         let (keys, id) = (&self.keys, self.key.id);
-        let state = &mut *keys.state.lock();
+        let state = &mut *keys.current_state();
         if let Some(changed) = &mut self.changed {
             changed.mark_unchanged();
         }
@@ -149,9 +158,9 @@ impl Search {
         match state
             .holdings
             .get(id)
-            .map(|holding| ([holding.scope.clone(), holding.disconnects.clone()], holding.release))
+            .map(|it| ([it.scope.clone(), it.disconnects.clone()], it.release.is_none() && !it.is_in_doubt))
         {
-            Some((scopes, None)) => {
+            Some((scopes, true)) => {
                 let is_request = self.purpose == Purpose::Request;
                 let mut key_use = KeyUse::begin(keys, &mut state.holdings, &self.key, scopes, is_request);
                 if self.purpose == Purpose::Claim {
@@ -198,12 +207,12 @@ impl Search {
             Status::Free if state.phase == Phase::Serving => {
                 // A claim that this server has begun goes on.
                 let spreads = self.spreads && state.waiters.wanted(id).is_none();
-                match spreads.then(|| table.emptier(id)).flatten() {
+                match spreads.then(|| table.emptier(id, &self.declined)).flatten() {
                     Some(emptier) => Ok(Some(Place::Elsewhere(emptier))),
                     None => self.want(state),
                 }
             }
-            Status::Free => match table.successor(id) {
+            Status::Free => match table.successor(id, &self.declined) {
                 Some(successor) => Ok(Some(Place::Elsewhere(successor))),
                 None if state.phase < Phase::Closed && self.purpose == Purpose::Request => self.want(state),
                 None => Err(KeyError::Closing),

@@ -1,7 +1,9 @@
 //! The rules that carry the promise of one holder, without a network. This server is `m`.
 
 use super::claims::{ClaimTable, Input, Now, Output, Status, Wish};
+use super::doubt::Watch;
 use super::electorate::{Electorate, Own, Sighting};
+use super::holdings::MAX_KEYS;
 use crate::base::hash::HashSet;
 use crate::base::ids::{Incarnation, InstanceId, NodeId};
 use crate::quic::wire::keys::{Contact, KeyId, KeyMessage, Role, View, ViewEntry};
@@ -278,4 +280,27 @@ fn after_a_gap_a_grant_counts_and_a_key_is_free_only_at_the_end_of_a_snapshot() 
     table.hear('a', KeyMessage::Begin { wants_reply: false });
     table.hear('a', KeyMessage::Synced);
     assert!(table.take(Input::Tick(own('m'), Vec::new())).contains(&Output::Won(KEY)));
+}
+
+#[test]
+fn a_returning_holder_is_told_of_a_taken_key_until_the_limit_makes_the_watch_forget_it() {
+    for (others, is_remembered) in [(MAX_KEYS - 1, true), (MAX_KEYS, false)] {
+        let (mut electorate, mut watch) = (Electorate::new(own('m'), WINDOW_MS), Watch::default());
+        let mut tick = |watch: &mut Watch, heard_ms, now_ms| {
+            electorate.observe(sighting('a', heard_ms, heard_ms == now_ms), now_ms);
+            electorate.update(now_ms);
+            watch.follow(&electorate, now_ms);
+        };
+        tick(&mut watch, 0, 0);
+        tick(&mut watch, 0, WINDOW_MS);
+        watch.note_holder(KEY, id('b'), 2, WINDOW_MS);
+        for number in 0..others as u128 {
+            watch.note_holder(KeyId(number.to_le_bytes()), id('b'), 2, WINDOW_MS);
+        }
+        tick(&mut watch, 0, 100_000);
+        tick(&mut watch, 200_000, 200_000);
+        assert_eq!(watch.was_taken(KEY, id('a'), 1), is_remembered);
+        assert!(!watch.was_taken(KEY, id('a'), 3), "the later holder keeps a key");
+        assert_eq!(watch.testify(id('a'), 1, 200_000).watched_ms, if is_remembered { 200_000 } else { 0 });
+    }
 }

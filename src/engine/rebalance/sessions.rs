@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
+use crate::base::hash::HashSet;
 use crate::engine::router::Router;
 use crate::peers::peer::count;
 
@@ -39,6 +40,8 @@ struct Table {
 struct Session {
     opened_ms: u64,
     is_exempt: bool,
+    /// The key of its client. Only the release of that key closes it, together with the key's other clients.
+    key: Option<Arc<str>>,
     /// Whether its client may have missed messages, and has no replay.
     is_stale: bool,
     /// Set while its closer was called, and has not claimed it yet.
@@ -75,7 +78,7 @@ impl Sessions {
         let (number, opened_ms) = (table.last_number, self.clock.now_ms());
         table.open.insert(
             number,
-            Session { opened_ms, is_exempt: false, is_stale: false, chosen_for: None, close },
+            Session { opened_ms, is_exempt: false, key: None, is_stale: false, chosen_for: None, close },
         );
         number
     }
@@ -86,13 +89,20 @@ impl Sessions {
 
     /// Removes a session. A second call has no effect.
     pub(crate) fn end(&self, number: u64) {
-        self.table.lock().open.remove(&number);
+        let session = self.table.lock().open.remove(&number);
+        if session.is_some_and(|it| it.is_exempt && it.key.is_some()) {
+            self.has_stale.notify_one();
+        }
+    }
+
+    pub(crate) fn set_key(&self, number: u64, key: Arc<str>) {
+        self.table.lock().open.entry(number).and_modify(|session| session.key = Some(key));
     }
 
     pub(crate) fn set_exempt(&self, number: u64, is_exempt: bool) {
         if let Some(session) = self.table.lock().open.get_mut(&number) {
             session.is_exempt = is_exempt;
-            if session.is_stale && !is_exempt {
+            if (session.is_stale || session.key.is_some()) && !is_exempt {
                 self.has_stale.notify_one();
             }
         }
@@ -146,12 +156,17 @@ impl Sessions {
         self.has_stale.notify_one();
     }
 
-    /// Waits until stale sessions may be closed, and returns them. Only one task may call it.
+    /// Waits until stale sessions may be closed, and returns them, with one for each key. An exempt client keeps its key, and so that key's
+    /// other clients. Only one task may call it.
     pub(crate) async fn stale(&self) -> Vec<u64> {
         loop {
             self.has_stale.notified().await;
             let table = self.table.lock();
-            let stale = table.open.iter().filter(|(_, session)| session.is_stale && session.is_movable());
+            let exempt = table.open.values().filter(|session| session.is_exempt);
+            let mut keys: HashSet<&str> = exempt.filter_map(|it| it.key.as_deref()).collect();
+            let stale = table.open.iter().filter(|(_, it)| {
+                it.is_stale && it.may_close() && it.key.as_ref().is_none_or(|key| keys.insert(key))
+            });
             let numbers: Vec<_> = stale.map(|(number, _)| *number).collect();
             if !numbers.is_empty() {
                 return numbers;
@@ -159,22 +174,24 @@ impl Sessions {
         }
     }
 
-    /// Begins to close these sessions, except for those that have ended, are exempt, or are already closing.
-    pub(crate) fn close_stale(&self, numbers: impl Iterator<Item = u64>) {
-        for number in numbers {
-            let mut table = self.table.lock();
-            let Some(session) = table.open.get_mut(&number).filter(|it| it.is_movable()) else { continue };
-            session.chosen_for = Some(Cause::Loss);
-            let close = Arc::clone(&session.close);
-            drop(table);
-            close(number);
-        }
+    /// Begins to close a session or to release its key, unless it has ended, is exempt, or is already closing.
+    pub(crate) fn close_stale(&self, number: u64, release: impl FnOnce(&str)) {
+        let mut table = self.table.lock();
+        let Some(session) = table.open.get_mut(&number).filter(|it| it.may_close()) else { return };
+        session.chosen_for = Some(Cause::Loss);
+        let (close, key) = (Arc::clone(&session.close), session.key.clone());
+        drop(table);
+        key.map_or_else(|| close(number), |key| release(&key));
     }
 }
 
 impl Session {
-    fn is_movable(&self) -> bool {
+    fn may_close(&self) -> bool {
         !self.is_exempt && self.chosen_for.is_none()
+    }
+
+    fn is_movable(&self) -> bool {
+        self.may_close() && self.key.is_none()
     }
 }
 
@@ -186,6 +203,10 @@ impl Registration {
 
     pub(crate) fn set_exempt(&self, is_exempt: bool) {
         self.sessions.set_exempt(self.number, is_exempt);
+    }
+
+    pub(crate) fn set_key(&self, key: Arc<str>) {
+        self.sessions.set_key(self.number, key);
     }
 
     /// Ends the session before the drop, which an application can delay by keeping its socket.

@@ -152,8 +152,35 @@ impl Router {
         })
     }
 
-    /// Checks that a message, or a request with `names`, fits into a frame. The caller does this before local clients receive the message,
-    /// so that it reaches all servers or none.
+    /// Like [`check`](Self::check), but a broadcast may have any size if no other server needs it.
+    #[inline]
+    pub(crate) fn check_broadcast(
+        &self,
+        ns: &NamespaceId,
+        to: &BroadcastHeader<'_>,
+        payload_len: usize,
+    ) -> Result<(), FrameError> {
+        match self.check(to, &[], payload_len) {
+            Err(FrameError::TooLarge { .. }) if !self.may_be_needed(ns, to) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    fn may_be_needed(&self, ns: &NamespaceId, to: &BroadcastHeader<'_>) -> bool {
+        let rooms: Vec<_> = to.rooms.iter().map(|room| ns.room(room)).collect();
+        #[cfg(feature = "events")]
+        let rooms = if to.kind == crate::quic::wire::PayloadKind::Native {
+            rooms
+        } else {
+            self.event_rooms(ns, &to.rooms).to_vec()
+        };
+        self.config.is_emitter
+            || self.search.is_on()
+            || !self.rooms.routes.lookup(ns.everyone(), &rooms).is_empty()
+    }
+
+    /// Checks that a message, or a request with `names`, fits into a frame. The caller does this first, so that it reaches all other servers
+    /// or none.
     #[inline]
     pub(crate) fn check(
         &self,

@@ -196,10 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn no_handshake_waits_for_a_first_server_or_one_that_leaves() {
+    fn handshakes_wait_3_s_on_the_only_seed_and_not_on_a_server_that_leaves() {
         simulate(async |network, []| {
             let first = server(&network, 1).seeds([addr(1)]).start().await.unwrap();
-            assert!(!first.engine().router.search.is_on());
+            for (pause_ms, is_on) in [(2_900, true), (400, false)] {
+                sleep(Duration::from_millis(pause_ms)).await;
+                assert_eq!(first.engine().router.search.is_on(), is_on);
+            }
             let leaving = server(&network, 2).seeds([addr(9)]).start().await.unwrap();
             leaving.leave();
             sleep(Duration::from_millis(1)).await;

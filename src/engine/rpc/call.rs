@@ -289,16 +289,21 @@ impl Call {
         for peer in peers.iter().filter(|peer| !peer.state().is_linked() || peer.is_quiet(now_ms, QUIET_MS)) {
             if self.is_outage_short(rpc, peer) {
                 self.state.lock().outage_ms = Some(now_ms);
-            } else if let Some(absence) = self.absence_of(rpc, peer) {
-                self.on_absence(rpc, peer.slot, absence);
+            } else {
+                self.give_up_on(rpc, peer);
             }
+        }
+    }
+
+    pub(super) fn give_up_on(&self, rpc: &Rpc, peer: &Peer) {
+        if let Some(absence) = self.absence_of(rpc, peer) {
+            self.on_absence(rpc, peer.slot, absence);
         }
     }
 
     /// Whether a peer has been silent for less time than messages wait for it.
     fn is_outage_short(&self, rpc: &Rpc, peer: &Peer) -> bool {
-        let since_ms = if peer.has_linked() { peer.heard_ms() } else { self.began_ms };
-        Duration::from_millis(rpc.router.clock.now_ms().saturating_sub(since_ms)) < rpc.longest_outage
+        if peer.has_linked() { !peer.liveness().is_overdue() } else { rpc.is_short_outage(self.began_ms) }
     }
 
     /// Ends the call at its timeout, or returns by how much an outage extends that.

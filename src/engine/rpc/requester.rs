@@ -17,6 +17,7 @@ use super::responses::ResponseStream;
 use super::{CREDIT, OutgoingRequest, RESPONSE_GRACE, Rpc, Targets};
 use crate::base::event::DropReason;
 use crate::base::ids::{NamespaceId, Seq};
+use crate::peers::liveness::Evidence;
 use crate::peers::peer::{LinkState, Peer};
 use crate::quic::wire::{EndStatus, Op, RequestHeader};
 use crate::rooms::routes::Selector;
@@ -117,6 +118,22 @@ impl Rpc {
         for call in self.calls().iter().filter(|call| call.class.outlasts_outages()) {
             call.on_absence(self, peer.slot, Absence::Ended);
         }
+    }
+
+    /// Ends the wait of all lists for a peer without a link, once its outage has lasted too long. So they end in the order of their calls. Call
+    /// it regularly.
+    pub(crate) fn check_outage(&self, peer: &Peer) {
+        if peer.has_linked() && !peer.liveness().is_overdue() && !self.is_short_outage(peer.heard_ms()) {
+            peer.note(Evidence::Overdue);
+            self.calls()
+                .iter()
+                .filter(|call| call.class == Class::List)
+                .for_each(|list| list.give_up_on(self, peer));
+        }
+    }
+
+    pub(super) fn is_short_outage(&self, since_ms: u64) -> bool {
+        Duration::from_millis(self.router.clock.now_ms().saturating_sub(since_ms)) < self.longest_outage
     }
 
     /// The requests that wait for a new server's search also wait for each peer that it finds, which has got them with the retained messages.

@@ -1,13 +1,15 @@
-//! The state that `Membership` keeps for each peer instance, and fast crash detection by port probe.
+//! The state that `Membership` keeps for each peer instance, and fast crash detection: its port is closed, or has a successor.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::Addr;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use super::Deps;
+use crate::base::clock::Clock;
 use crate::base::tasks;
 use crate::gossip::table::Instance;
 use crate::peers::actor::PeerActor;
@@ -16,13 +18,18 @@ use crate::peers::connection::Link;
 use crate::peers::liveness::Evidence;
 use crate::peers::peer::{IDLE_HEARTBEAT_MS, Peer};
 use crate::platform::Platform;
-use crate::platform::port_probe::is_refused;
+use crate::platform::port_probe::{is_refused, refuses_once};
 use crate::quic::send_hooks::SendHooks;
 
 /// After this many ticks without a response, this server probes the peer's port.
 const UNANSWERED_TICKS: u32 = 2;
 /// The pause after a repeated probe. A host refuses only one packet a second, for all its ports together.
 const REPROBE_PAUSE: Duration = Duration::from_secs(3);
+/// The pause between two searches for a rejecting firewall. It doubles from the first value, because a host's refusals may be used up at the
+/// start of a link. The searches go on, because a firewall that is turned on later passes the link.
+const FIREWALL_PAUSES_MS: [u64; 2] = [1_000, 32_000];
+/// How much later than its arrival a packet may be read.
+const READ_DELAY_US: i64 = 1_000_000;
 
 /// The actor of one incarnation of another server.
 pub(super) struct Entry {
@@ -40,6 +47,12 @@ pub(super) struct Entry {
     pub(super) trusts_crash_report: bool,
     /// Whether the server has sent a handshake. Until then, it has no clients, has already left, or is out of reach.
     pub(super) has_connected: bool,
+    /// The [`probed_address`] of its last link.
+    port: Option<SocketAddr>,
+    /// The server that has linked from that address since.
+    successor: Weak<Peer>,
+    /// When to search for a firewall next, and the pause after that.
+    firewall_check_ms: (u64, u64),
     unanswered: Unanswered,
     /// The last [`probe_port`].
     probe: Option<JoinHandle<()>>,
@@ -79,6 +92,9 @@ impl Entry {
             removed_ms: 0,
             trusts_crash_report: false,
             has_connected: false,
+            port: None,
+            successor: Weak::new(),
+            firewall_check_ms: (0, FIREWALL_PAUSES_MS[0]),
             unanswered: Unanswered::default(),
             probe: None,
         }
@@ -108,6 +124,57 @@ impl Entry {
         let is_timely = self.listing_end_ms(window_ms).saturating_sub(now_ms) > window_ms / 2;
         self.trusts_crash_report =
             (self.trusts_crash_report || is_timely) && self.peer.liveness().is_crash_reported();
+    }
+
+    /// Records the address of a new link, and returns it if it is the server's own port.
+    pub(super) fn note_link(&mut self) -> Option<SocketAddr> {
+        self.port = probed_address(self.peer.advertise(), self.peer.link()?.remote());
+        self.successor = Weak::new();
+        self.port
+    }
+
+    /// Another server has linked from this address.
+    pub(super) fn note_occupant(&mut self, addr: SocketAddr, occupant: &Arc<Peer>) {
+        if self.port == Some(addr) && !Arc::ptr_eq(occupant, &self.peer) {
+            self.successor = Arc::downgrade(occupant);
+        }
+    }
+
+    /// Takes a successor for a closed port, if it has started after this server was last heard. A supervisor restarts a process sooner than a
+    /// probe arrives. Call on every tick.
+    pub(super) fn check_successor(&mut self, clock: &Clock) {
+        let Some(started_us) = self.successor.upgrade().and_then(|it| it.started_us()) else { return };
+        self.successor = Weak::new();
+        if clock.to_us(self.peer.heard_ms()).cast_signed() < started_us.saturating_add(READ_DELAY_US) {
+            self.peer.note(Evidence::PortClosed);
+            self.peer.link().inspect(|link| link.close(CloseCode::Silent, "another process has the port"));
+        }
+    }
+
+    /// Whether it has a link from this address on which no packet is overdue.
+    pub(super) fn answers_at(&self, addr: SocketAddr) -> bool {
+        let is_there = |link: Arc<Link>| [link.remote(), self.peer.advertise()].contains(&addr);
+        self.unanswered.ticks < UNANSWERED_TICKS && self.peer.link().is_some_and(is_there)
+    }
+
+    /// Starts [`find_firewall`] if that is due. Call on every tick.
+    pub(super) fn check_firewall(&mut self, now_ms: u64, deps: &Deps) {
+        let (due_ms, pause_ms) = self.firewall_check_ms;
+        let is_remote =
+            |addr: &SocketAddr| !addr.ip().is_loopback() && addr.ip() != deps.identity.advertise.ip();
+        // The host's refusals are kept for the probes of an unresponsive link.
+        if now_ms >= due_ms
+            && self.unanswered.ticks == 0
+            && !self.peer.liveness().is_firewalled()
+            && let (Some(addr), Some(link)) = (self.port.filter(is_remote), self.peer.link())
+        {
+            self.firewall_check_ms = (now_ms + pause_ms, FIREWALL_PAUSES_MS[1].min(2 * pause_ms));
+            let (platform, peer) = (Arc::clone(&deps.platform), Arc::clone(&self.peer));
+            tasks::spawn_on(
+                &deps.runtime,
+                async move { find_firewall(&*platform, addr, &link, &peer).await },
+            );
+        }
     }
 
     /// Keeps probing a closed port that has no witness. A successor may open it, and be unable to link to this server.
@@ -177,6 +244,26 @@ fn probed_address(advertised: SocketAddr, mut remote: SocketAddr) -> Option<Sock
     remote.set_ip(remote.ip().to_canonical());
     let is_direct = remote.ip() == advertised.ip() || remote.is_ipv4() != advertised.is_ipv4();
     (is_direct && remote.port() == advertised.port()).then_some(remote)
+}
+
+/// Probes the port of a working link. A stateful firewall that ends in `reject` passes the link that its own server has dialled, and refuses
+/// all probes. A stall of that server would look like a crash.
+async fn find_firewall(platform: &dyn Platform, addr: SocketAddr, link: &Link, peer: &Peer) {
+    let time = 2 * link.round_trip() + Duration::from_millis(50);
+    if !refuses_once(platform, addr, time).await {
+        return;
+    }
+    // The process may have just ended, and its last packets may still be on their way.
+    tokio::time::sleep(time).await;
+    let (_, received) = link.packets();
+    while !link.is_closed() {
+        tokio::time::sleep(time).await;
+        if link.packets().1 != received {
+            tracing::info!(peer = %peer.id, %addr,
+                "a firewall rejects packets to another server, whose crash is therefore noticed late: allow its UDP port");
+            return peer.note(Evidence::Firewalled);
+        }
+    }
 }
 
 /// Probes the port of an unresponsive link, and closes the link if the peer's process has terminated. Otherwise only the silence timeout

@@ -14,6 +14,8 @@ use crate::gossip::table::{Absence, Listing, Unlinked};
 
 /// The internal room of the servers that report a silent, listed host.
 pub(super) const MISSES_HOSTS: &str = "misses-hosts";
+/// The internal room of the servers that know all possible holders of keys.
+pub(super) const MET_CLUSTER: &str = "met-cluster";
 
 impl Membership {
     /// The seed addresses to dial.
@@ -56,13 +58,16 @@ impl Membership {
 
     /// Lets a ready server claim keys, unless an unknown server on a silent host may hold them. So keys wait as on an island, but for the host of
     /// any seed, and also if this server is alone. The wait outlasts an outage within the resume window, and the next dial.
+    ///
+    /// A rolling restart leaves no old server, so each new one inherits the end of that wait.
     pub(super) fn check_holders(&self) {
         let Deps { engine, identity, .. } = &self.deps;
         if engine.keys.has_met_cluster() {
             return;
         }
         let silent = self.servers.silent_hosts(&self.seed_addresses(), identity.advertise.ip());
-        let is_established = self.now_ms() + self.servers.head_start_ms() >= ISLAND_MS;
+        let is_established = self.now_ms() + self.servers.head_start_ms() >= ISLAND_MS
+            || self.router().rooms.routes.is_open(servers().room(MET_CLUSTER));
         match silent.into_iter().find(|host| !is_established && !self.servers.knows_host(*host)) {
             Some(host) => engine.keys.await_host(host),
             None => engine.keys.meet_cluster(),

@@ -1,6 +1,7 @@
 //! The messages that `Membership` handles, and their translation into member table inputs.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, MessageResult};
 
@@ -159,6 +160,9 @@ impl Membership {
         let (node, &Instance { ref id, incarnation, addr }) = (&self.deps.identity.id, &instance);
         if let Some(entry) = self.peers.servers.get_mut(id) {
             entry.trusts_crash_report = false;
+            if let (Some(port), peer) = (entry.note_link(), Arc::clone(&entry.peer)) {
+                self.peers.servers.values_mut().for_each(|other| other.note_occupant(port, &peer));
+            }
         }
         if self.servers.get(id).is_some_and(|member| member.linked && member.incarnation == incarnation) {
             tracing::debug!(%node, peer = %id, "a new connection replaced the link");

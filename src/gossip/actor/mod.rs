@@ -6,6 +6,7 @@ mod emitter;
 mod entry;
 mod listing;
 mod messages;
+mod only_seed;
 mod peers;
 mod ready;
 mod sweep;
@@ -105,8 +106,10 @@ pub(crate) struct Membership {
     /// When to warn that this server is alone.
     warn_ms: u64,
     ticks: u64,
+    /// When [`dial_only_seed`](Self::dial_only_seed) may dial again.
+    seed_dial_ms: u64,
     /// Which of the internal server rooms this server is in: see [`update_rooms`](Self::update_rooms).
-    in_rooms: [bool; 3],
+    in_rooms: [bool; 4],
     /// How many gossip exchanges this server has started since the first of several new links came up. `None` once it has read gossip,
     /// which happens within [`GOSSIP_READ_DELAY`].
     exchanges: Option<usize>,
@@ -146,7 +149,8 @@ impl Membership {
             warn_ms: ALONE_MS,
             has_dead_actor: Arc::default(),
             ticks: 0,
-            in_rooms: [false; 3],
+            in_rooms: [false; 4],
+            seed_dial_ms: 0,
             exchanges: None,
         };
         new.set_directory();

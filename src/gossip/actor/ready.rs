@@ -41,6 +41,7 @@ impl Membership {
         let now_ms = self.now_ms();
         let is_alone = self.lacks_cluster();
         let has_untried = !is_alone && self.is_sweeping() && !self.has_tried_seeds(now_ms);
+        let awaits_dials = self.awaits_dials(now_ms);
         let (servers, dialer, deps) = (&self.servers, self.servers.dialer(), &self.deps);
         let own = deps.identity.advertise;
         let alone = || {
@@ -57,6 +58,7 @@ impl Membership {
                 // The addresses in a stale DNS response may be silent by now, or belong to pods of another cluster.
                 _ if is_unlisted && deps.discovery.has_answers() && now_ms < UNLISTED_MS => Alone::Unlisted,
                 Some(reason) => Alone::Refused(reason),
+                None if awaits_dials => Alone::Unsure,
                 None if deps.discovery.only_own(|addr| *addr == own || dialer.is_passed_over(addr)) => {
                     Alone::First
                 }
@@ -70,8 +72,10 @@ impl Membership {
         };
         let is_reaching =
             dialer.dials > 0 && now_ms < REACHING_MS || has_untried && !servers.is_sweep_overdue(now_ms);
-        let is_bootstrapped =
-            !is_alone && !is_reaching && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
+        let is_bootstrapped = !is_alone
+            && !is_reaching
+            && !awaits_dials
+            && servers.is_bootstrapped(now_ms, dialer.is_busy(now_ms));
         let (before, identity) = (deps.readiness.borrow().clone(), &deps.identity);
         let hosting = deps.discovery.hosting;
         let readiness = before.clone().next(
@@ -139,6 +143,7 @@ impl Membership {
             Readiness::Bootstrap => true,
             Readiness::Looking | Readiness::Unlisted | Readiness::Unanswered(_) => {
                 self.peers.is_alone() && !self.peers.servers.is_empty()
+                    || self.awaits_dials(self.now_ms())
                     || !self.servers.dialer().have_all_refused(&discovery.seeds(), identity.advertise)
             }
         };

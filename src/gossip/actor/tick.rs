@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use actix::{ActorContext, AsyncContext, Context};
 
-use super::listing::MISSES_HOSTS;
+use super::listing::{MET_CLUSTER, MISSES_HOSTS};
 use super::{Membership, Stage, TICK, own_facts};
 use crate::base::event::MemberState;
 use crate::base::ids::NodeId;
@@ -30,9 +30,9 @@ const STABLE_TICKS: u64 = 10;
 const SILENT_MS: u64 = 1_800;
 /// How long a client takes to reconnect elsewhere after its server has terminated. The official client waits up to 1.5 s.
 const RECONNECT_MS: u64 = 1_500;
-/// Internal rooms whose members are servers: those with clients, those without connection state recovery, and [`MISSES_HOSTS`]. All other
+/// Internal rooms whose members are servers: those with clients, those without connection state recovery, [`MISSES_HOSTS`] and [`MET_CLUSTER`]. All other
 /// rooms in the server namespace are named after a Socket.IO server, whose id is longer.
-const ROOMS: [&str; 3] = ["clients", "no-recovery", MISSES_HOSTS];
+const ROOMS: [&str; 4] = ["clients", "no-recovery", MISSES_HOSTS, MET_CLUSTER];
 /// After this process has stalled, gossip sees the other servers again within this many gossip intervals.
 const WAKING_INTERVALS: u32 = 5;
 
@@ -43,9 +43,13 @@ impl Membership {
         }
         self.follow_addr();
         let now_ms = self.now_ms();
-        let [with_clients, without_recovery, _] = self.update_rooms();
+        let [with_clients, without_recovery, ..] = self.update_rooms();
         #[cfg(feature = "events")]
         self.deps.engine.recovery_offsets.set_needed(self.may_any_server_recover());
+        self.peers
+            .servers
+            .values_mut()
+            .for_each(|entry| entry.check_successor(&self.deps.engine.router.clock));
         let mut silent = Vec::new();
         // A silent server stays suspect when its link closes. Otherwise it would briefly be live before it is dead.
         for entry in self.peers.servers.values_mut().filter(|entry| entry.is_linked()) {
@@ -55,6 +59,9 @@ impl Membership {
             let has = |servers: &PeerSet| servers.contains(entry.peer.slot);
             entry.peer.set_clients(has(&with_clients), !has(&without_recovery));
             entry.check(now_ms, &self.deps.runtime, &self.deps.platform, &self.deps.endpoint.send_hooks);
+            if !self.deps.identity.is_emitter {
+                entry.check_firewall(now_ms, &self.deps);
+            }
         }
         silent.into_iter().for_each(|input| self.apply(input, ctx));
         // A bootstrapping server must learn of the others quickly, even if the members that it knows are stable.
@@ -75,6 +82,7 @@ impl Membership {
             self.search_servers(now_ms, ctx);
         } else {
             self.follow_listing();
+            self.dial_only_seed(ctx);
         }
         let dead =
             self.peers.servers.values().chain(self.peers.emitters.values()).find(|it| !it.actor.connected());
@@ -111,11 +119,11 @@ impl Membership {
 
     /// Joins or leaves the [`ROOMS`], which other servers learn within milliseconds. Returns the other servers in each room. A server whose
     /// rooms are not known yet counts as being in all.
-    fn update_rooms(&mut self) -> [PeerSet; 3] {
+    fn update_rooms(&mut self) -> [PeerSet; 4] {
         let engine = &self.deps.engine;
         // Counting the clients takes time, so only every 25th tick checks whether the last one has gone.
         let has_clients = self.in_rooms[0] && !self.ticks.is_multiple_of(FACTS_TICKS) || engine.clients() > 0;
-        let is_in = [has_clients, !engine.recovers(), self.misses_hosts];
+        let is_in = [has_clients, !engine.recovers(), self.misses_hosts, engine.keys.has_met_cluster()];
         let was_in = std::mem::replace(&mut self.in_rooms, is_in);
         std::array::from_fn(|which| {
             let room = servers().room(ROOMS[which]);
@@ -129,8 +137,8 @@ impl Membership {
     /// Whether a server may have connection state recovery. Emitters do not learn that, and a lone server may meet one before its next tick.
     #[cfg(feature = "events")]
     fn may_any_server_recover(&self) -> bool {
-        let [_, no_recovery, _] = ROOMS;
-        let [_, lacks_recovery, _] = self.in_rooms;
+        let [_, no_recovery, ..] = ROOMS;
+        let [_, lacks_recovery, ..] = self.in_rooms;
         let without_recovery = self.router().rooms.routes.peers_with(servers().room(no_recovery)).len();
         self.deps.gossip.is_none() || !lacks_recovery || without_recovery < self.router().peers().len().max(1)
     }
@@ -214,6 +222,7 @@ impl Membership {
                 }
                 #[cfg(feature = "events")]
                 self.deps.engine.replay.report_mode(peer);
+                self.deps.engine.rpc.check_outage(peer);
                 entry.weigh_crash_report(now_ms, window_ms);
                 has_new_end |= (peer.has_ended(), entry.may_return()) != before;
                 // The cluster accepts nothing more from a displaced process, which may be killed soon, so its losses are reported

@@ -58,6 +58,22 @@ impl MemberTable {
         }
     }
 
+    /// An address keeps its pause if it has led to a server that cannot link, or to one that answers under another address.
+    pub(super) fn dial_seed(&mut self, addr: SocketAddr, now: &Now<'_>) {
+        let may_return = match self.dialer.failed(&addr) {
+            None => self
+                .dialer
+                .reached(addr)
+                .and_then(|id| self.servers.get(id))
+                .is_none_or(|it| it.addr == addr || it.link != LinkSignal::Up),
+            Some(error) => matches!(error, LinkError::Lost(_) | LinkError::Deserted | LinkError::Left),
+        };
+        if may_return && (now.can_dial)(&addr) {
+            self.dialer.start_anew(addr);
+            self.out.extend(self.dialer.begin(vec![addr], now.ms, now.addr).into_iter().map(Output::Dial));
+        }
+    }
+
     pub(super) fn end_dial(
         &mut self,
         addr: SocketAddr,

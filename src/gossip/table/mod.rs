@@ -69,6 +69,8 @@ pub(crate) enum Input {
     Listing(Listing),
     /// Dials may begin. If the seeds are due for a check, holds their addresses and the remote addresses of all links.
     MayDial(Option<(Vec<SocketAddr>, Vec<SocketAddr>)>),
+    /// The only seed does not answer. It is dialled at once, whatever its backoff and its link.
+    MissesSeed(SocketAddr),
     /// More of these seed addresses may get their first dial. The UDP send buffer has room for `free_packets` unanswered dials.
     Sweep { seeds: Vec<SocketAddr>, free_packets: usize },
     /// This process has stalled, so the dials in progress have not had their time.
@@ -276,6 +278,7 @@ impl MemberTable {
             Input::Redial => self.dialer.start_all_anew(),
             Input::Listing(listing) => self.listing = Some(listing),
             Input::MayDial(seeds) => self.begin_dials(seeds, now),
+            Input::MissesSeed(addr) => self.dial_seed(addr, now),
             Input::Sweep { seeds, free_packets } => self.sweep(&seeds, free_packets, now),
             Input::Stalled => self.dialer.stalled(now.ms),
             Input::PortClosed(addr) => self.dialer.port_closed(addr),

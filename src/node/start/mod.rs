@@ -87,6 +87,7 @@ impl NodeBuilder {
         let is_default =
             !self.has_client_memory_limit && config.client_memory_bytes == super::config::CLIENT_MEMORY_BYTES;
         engine.backlogs.set_limit(config.client_memory_bytes, is_default);
+        self.platform.memory_limit().inspect(|bytes| engine.backlogs.fit_into(*bytes));
         if config.memory_bytes < 1 << 20 {
             tracing::warn!(node = %identity.id, bytes = config.memory_bytes, "the memory limit for messages to other servers is very low: see ROOMCAST_MEMORY_BYTES");
         }
@@ -94,13 +95,15 @@ impl NodeBuilder {
         let stage = watch::Sender::new(Stage::Running);
         let (published, members) =
             watch::channel(Arc::new(vec![own_member(&engine, &identity, Stage::Running)]));
-        let is_first = !is_emitter && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
+        let is_first = !is_emitter
+            && !has_seeds
+            && discovery.only_own(|addr| [identity.advertise, local].contains(addr));
         let (progress_tx, readiness) =
             watch::channel(if is_first { Readiness::Ready } else { Readiness::Looking });
         if discovery.hosting == Hosting::Container {
             refuse_handshakes_until_ready(&engine, readiness.clone());
         }
-        engine.router.set_searching(has_seeds && !is_emitter && !is_first);
+        engine.router.set_searching(has_seeds && !is_emitter);
         let progress = readiness.clone();
         engine.flushes.watch_start(move || match *progress.borrow() {
             Readiness::Ready => Start::Ready,

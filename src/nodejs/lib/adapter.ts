@@ -4,6 +4,7 @@ import type { BroadcastOptions } from "socket.io-adapter";
 import { clientsOf, refuseClients } from "./shutdown/connections";
 import { endUpgrades } from "./forwarding/index";
 import { preventGhosts } from "./ghosts";
+import { limitNamespace } from "./namespace-limit";
 import type { Fallible } from "./incoming";
 import { askLate } from "./shutdown/late-requests";
 import { followHandlers } from "./shutdown/handlers";
@@ -63,6 +64,7 @@ export class RoomcastAdapter extends ServingAdapter {
     readonly standbyGroup: object | undefined = undefined,
   ) {
     super(nsp, node);
+    limitNamespace(nsp, this);
     preventGhosts(nsp);
     guardSockets(nsp);
     followHandlers(nsp);
@@ -80,7 +82,7 @@ export class RoomcastAdapter extends ServingAdapter {
       this.native = node.open(nsp.name, standbyGroup ?? nsp.server, this);
     } catch (error) {
       // Clients choose the names of dynamic namespaces: that must not end the process, nor fill its log.
-      node.warnings.warn("namespace", `the namespace ${JSON.stringify(nsp.name.slice(0, 80))} stays on this server: ${error}`);
+      node.warnings.warn("namespace", `the namespace ${JSON.stringify(nsp.name.slice(0, 80))} refuses its clients: ${error}`);
     }
   }
 
@@ -275,7 +277,14 @@ export class RoomcastAdapter extends ServingAdapter {
     const payload = this.packets.encode(data);
     const to = this.selection(opts, payload);
     const text = payload.attachments.length ? payload.body : (payload.text ?? payload.body);
-    const goesOut = !isLocal && this.check("Deliver", [], to, text);
+    let goesOut: boolean;
+    try {
+      goesOut = !isLocal && this.check("Deliver", [], to, text, true);
+    } catch (error) {
+      // It is too large only for the other servers.
+      this.broadcast(packet, { ...opts, flags: { ...opts.flags, local: true } });
+      throw error;
+    }
     const number = goesOut && isKept && this.node.options.keepMissed && !this.node.departure.isLate ? this.native!.stamp() : undefined;
     const event: LocalEvent = { payload, data, offset: number === undefined ? number : `${(this.origin ??= this.native!.origin())}.${number}`, trailer: end };
     const message = recovery && { payload: this.replay.toRecoveryLog(event), rooms: to.rooms, except: to.except, isLocal: !goesOut };

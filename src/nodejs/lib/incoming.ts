@@ -191,8 +191,7 @@ export class Incoming {
       case "rebalance":
         return node.rebalancing.close(head.session);
       case "stale":
-        // An application that listens deals with the loss itself.
-        return node.rebalancing.markStale(node.listenerCount("lost") > 0 ? [] : node.receivers.values());
+        return node.rebalancing.markStale(node.receivers.values());
       case "seeds":
         return node.lookUpSeeds();
       case "overflow":

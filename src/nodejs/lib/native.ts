@@ -9,6 +9,7 @@ export interface NativeNamespace {
   leave(room: string): void;
   hold(room: string): void;
   setClients(clients: number): number;
+  admitFirstClient(): boolean;
   now(): number;
   servers(): number;
   check(order: string, payloadBytes: number): void;
@@ -86,6 +87,7 @@ export interface NativeSessionTable {
   open(): number;
   end(session: number): void;
   setExempt(session: number, isExempt: boolean): void;
+  setKey(session: number, key: string): void;
   claim(session: number): boolean;
 }
 
@@ -153,7 +155,7 @@ export interface NativeNode {
   countDeliveries(batched: number, single: number): void;
   reportSlowPath(reason: string, remedy: string): void;
   backlogLimit(): number;
-  backlogCeiling(): number;
+  backlogCeiling(heapBytes: number): number;
   drainTimeoutMs(): number;
   memoryBytes(): number;
   queueBytes(): number;

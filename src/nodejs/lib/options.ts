@@ -66,8 +66,15 @@ export interface RoomcastOptions {
    */
   maxFrameBytes?: number | undefined;
   /**
+   * Whether clients without replay are reconnected after they may have missed messages, so that they load their state again.
+   * `ROOMCAST_RECONNECT_ON_LOSS`
+   * @default true
+   */
+  reconnectOnLoss?: boolean | undefined;
+  /**
    * The memory for messages that wait for slow clients, for all clients together, in bytes. At the limit, the client with the longest backlog
-   * is disconnected, and reconnects by itself. Unless it is set, clients that keep reading may have eight times as much.
+   * is disconnected, and reconnects by itself. Unless it is set, clients that keep reading may have an eighth of the container's
+   * memory or of the heap's limit, up to 512 MiB.
    * `ROOMCAST_CLIENT_MEMORY_BYTES`
    * @default 67108864
    */
@@ -210,6 +217,7 @@ const OPTIONS: Record<keyof RoomcastOptions, Kind> = {
   anyServer: BOOLEAN,
   rebalance: ['the name of a pool, like "web", or false', (value) => TEXT[1](value) || value === false],
   batchWrites: BOOLEAN,
+  reconnectOnLoss: BOOLEAN,
   findWorkers: ['a boolean or "name"', (value) => BOOLEAN[1](value) || value === "name", readJson],
   logger: LOGGER,
 };

@@ -17,6 +17,7 @@ interface Receiver {
 /** Each session's table in the engine, and its number there. */
 const registrations = new WeakMap<object, { table: NativeSessionTable; number: number }>();
 const exempt = new WeakSet<object>();
+const keys = new WeakMap<object, string>();
 
 /**
  * Keeps rebalancing from closing a client, for example during a call, or with `false` allows it again. It applies to the client's connection with
@@ -37,6 +38,13 @@ export function exemptFromRebalancing(socket: { conn: object }, isExempt = true)
   }
   const registration = registrations.get(socket.conn);
   registration?.table.setExempt(registration.number, Boolean(isExempt));
+}
+
+/** @internal The engine closes a session with a key only by releasing that key. */
+export function setKey(session: Connection, key: string): void {
+  keys.set(session, key);
+  const registration = registrations.get(session);
+  registration?.table.setKey(registration.number, key);
 }
 
 /** @internal The sessions of one node's Socket.IO servers. */
@@ -85,6 +93,9 @@ export class Rebalancing {
         if (!replay.session(id)) {
           recovery?.sessions.markStale(pid);
           stale.push(registrations.get(conn)?.number ?? this.open(table, conn));
+        } else if (exempt.has(conn) && !registrations.has(conn)) {
+          // It keeps its key from being released.
+          this.open(table, conn);
         }
       }
     }
@@ -105,6 +116,10 @@ export class Rebalancing {
     const number = table.open();
     if (exempt.has(session)) {
       table.setExempt(number, true);
+    }
+    const key = keys.get(session);
+    if (key !== undefined) {
+      table.setKey(number, key);
     }
     this.sessions.set(number, session);
     registrations.set(session, { table, number });

@@ -200,11 +200,14 @@ for (const [name, options] of Object.entries(parsers)) {
       sockets[1].leave(room);
     });
 
-    test("what is too large for other servers is an error, and reaches nobody", async () => {
+    test("what is too large for other servers is an error if one needs it, and reaches the local clients", async () => {
       const { io } = servers[0];
-      await reaches([0, 0, 0], (event) => {
+      await reaches([1, 0, 0], (event) => {
         assert.throws(() => io.emit(event, Buffer.alloc(17 << 20)), /larger than a frame/);
       });
+      sockets[0].join("export");
+      await reaches([1, 0, 0], (event) => io.to("export").emit(event, Buffer.alloc(17 << 20)));
+      sockets[0].leave("export");
     });
 
     test("rooms that a client names end no process, however many they are", async () => {

@@ -11,6 +11,7 @@ pub(crate) mod witnesses;
 pub(crate) struct Liveness {
     is_linked: bool,
     is_silent: bool,
+    is_overdue: bool,
     is_port_closed: bool,
     inquiry: Option<Inquiry>,
     end: Option<EndSignal>,
@@ -28,8 +29,13 @@ pub(crate) enum Evidence {
     LinkDown,
     /// Whether its link has been [quiet](super::peer::Peer::is_quiet) for longer than usual.
     Silence(bool),
-    /// A probe has found the port of its link closed. A firewall that rejects packets gives the same answer.
+    /// It has been silent for longer than requests wait.
+    Overdue,
+    /// A probe has found the port of its link closed, or a later process there. A firewall that rejects packets can imitate the first, and a
+    /// reassigned address the second.
     PortClosed,
+    /// Its host has refused a probe while its link worked.
+    Firewalled,
     /// The search for a witness begins, unless it has begun. The probe may be that of an earlier peer for the same process.
     Inquiry {
         now_ms: u64,
@@ -88,7 +94,7 @@ impl Liveness {
     pub(crate) fn note(&mut self, evidence: Evidence) {
         match (evidence, &mut self.inquiry) {
             (Evidence::LinkUp, _) => {
-                self.is_linked = true;
+                (self.is_linked, self.is_overdue) = (true, false);
                 self.is_firewalled |= std::mem::take(&mut self.is_port_closed);
                 self.inquiry = None;
                 self.end = None;
@@ -98,10 +104,12 @@ impl Liveness {
             (Evidence::Inquiry { .. } | Evidence::End(EndSignal::ClosedPort), _) if self.is_linked => {}
             (Evidence::LinkDown, _) => self.is_linked = false,
             (Evidence::Silence(is_silent), _) => self.is_silent = is_silent,
+            (Evidence::Overdue, _) => self.is_overdue = true,
             (Evidence::Idle, _) => self.was_idle = true,
             (Evidence::Listed, _) => self.is_vouched_for = true,
             (Evidence::StreamEnd, _) => self.is_stream_complete = true,
             (Evidence::PortClosed, _) => self.is_port_closed = true,
+            (Evidence::Firewalled, _) => self.is_firewalled = true,
             (Evidence::End(signal), _) => self.end = self.end.max(Some(signal)),
             (Evidence::CrashReported(is_reported), _) => self.is_crash_reported = is_reported,
             (Evidence::CrossDomainReported(is_reported), _) => self.is_cross_domain_reported = is_reported,
@@ -135,6 +143,10 @@ impl Liveness {
         self.is_silent
     }
 
+    pub(crate) fn is_overdue(self) -> bool {
+        self.is_overdue
+    }
+
     /// Whether a probe has ended its last link. That suffices for routing and for an emitter, but not for flushes and replay.
     pub(crate) fn is_port_closed(self) -> bool {
         self.is_port_closed
@@ -164,7 +176,7 @@ impl Liveness {
         self.end > Some(EndSignal::ClosedPort)
     }
 
-    /// Whether it has linked again after its port was found closed. Probes then prove nothing.
+    /// Whether it has had a link after its port was found closed. Probes then prove nothing.
     pub(crate) fn is_firewalled(self) -> bool {
         self.is_firewalled
     }

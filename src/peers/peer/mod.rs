@@ -304,6 +304,11 @@ impl Peer {
             && (silent_ms >= quiet_ms + IDLE_HEARTBEAT_MS || self.depth().2.is_some_and(has_waited))
     }
 
+    /// When the peer started, on the local monotonic clock, plus the latency of its link. `None` before the link's first heartbeat.
+    pub(crate) fn started_us(&self) -> Option<i64> {
+        Some(self.difference_us.load(Ordering::Acquire)).filter(|us| *us != i64::MAX)
+    }
+
     pub(crate) fn liveness(&self) -> Liveness {
         *self.liveness.lock()
     }

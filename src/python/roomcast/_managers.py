@@ -47,6 +47,7 @@ class _Base:
         client_memory_bytes: int | str | None = None,
         max_frame_bytes: int | str | None = None,
         queue_bytes: int | str | None = None,
+        reconnect_on_loss: bool | None = None,
         callback_timeout: float = 300,
         find_workers: bool = True,
         handle_shutdown: bool = True,
@@ -59,10 +60,10 @@ class _Base:
     ) -> None:
         """Creates a manager. The workers of one application on one machine need no arguments.
 
-        Each argument from `cluster` to `queue_bytes` overrides the matching environment variable,
-        such as `ROOMCAST_CLUSTER`. The default applies if neither is set. A size is a number of
-        bytes, or a string such as `"64MiB"`. `docs/reference.md` lists the variables that have no
-        argument.
+        Each argument from `cluster` to `reconnect_on_loss` overrides the matching environment
+        variable, such as `ROOMCAST_CLUSTER`. The default applies if neither is set. A size is a
+        number of bytes, or a string such as `"64MiB"`. `docs/reference.md` lists the variables that
+        have no argument.
 
         An invalid setting, such as a short secret, raises `StartError` when the manager starts.
 
@@ -112,11 +113,13 @@ class _Base:
                 and 512 MiB in a job.
             client_memory_bytes: The memory for the backlog of this worker's slow clients. At the
                 limit, the client with the longest backlog is disconnected. Default: 64 MiB, and
-                eight times as much for clients that keep reading.
+                for clients that keep reading an eighth of the container's memory, up to 512 MiB.
             max_frame_bytes: The largest message between servers, including its room names: from
                 16 MiB to 1 GiB. Use the same value on all servers. Default: 16 MiB.
             queue_bytes: The memory for messages from other servers that wait while this worker is
                 blocked. Further ones are dropped and reported as lost. Default: 64 MiB.
+            reconnect_on_loss: Whether clients without replay are reconnected after they may have
+                missed messages, so that they load their state again. Default: true.
             callback_timeout: How many seconds the callback of an emit waits for a client of another
                 worker. The server's `call` has its own timeout.
             find_workers: Whether to look for the application's other workers on this machine.
@@ -159,6 +162,7 @@ class _Base:
             "memoryBytes": _options.size("memory_bytes", memory_bytes),
             "clientMemoryBytes": _options.size("client_memory_bytes", client_memory_bytes),
             "maxFrameBytes": _options.size("max_frame_bytes", max_frame_bytes),
+            "reconnectOnLoss": None if reconnect_on_loss is None else bool(reconnect_on_loss),
             "keepMissed": bool(keep_missed),
             "queueBytes": _options.size("queue_bytes", queue_bytes),
         }
@@ -560,7 +564,7 @@ class AsyncManager(_Base, socketio.AsyncManager):  # type: ignore[misc]
             TypeError: If the serializer cannot encode `data`, or a room is not hashable.
             StartError: If a job has no way to find the servers, or its first emit finds none at its
                 seeds within 10 s.
-            Error: If the message exceeds `max_frame_bytes`, and there are other servers.
+            Error: If the message exceeds `max_frame_bytes`, and another server needs it.
 
         Example:
             ```python
@@ -1081,7 +1085,7 @@ class Manager(_Base, socketio.Manager):  # type: ignore[misc]
             TypeError: If the serializer cannot encode `data`, or a room is not hashable.
             StartError: If a job has no way to find the servers, or its first emit finds none at its
                 seeds within 10 s.
-            Error: If the message exceeds `max_frame_bytes`, and there are other servers.
+            Error: If the message exceeds `max_frame_bytes`, and another server needs it.
 
         Example:
             ```python

@@ -59,14 +59,14 @@ def test_every_client_gets_all_data_once_and_in_order(cluster):
         assert [arguments(client, event) for client in clients] == [VALUES] * len(clients)
 
 
-def test_empty_bytes_arrive_and_a_message_that_is_too_large_reaches_nobody(cluster):
+def test_empty_bytes_arrive_and_a_message_that_is_too_large_reaches_only_local_clients(cluster):
     clients = [puppet.connect() for puppet in cluster]
     # Engine.IO 4.8 cannot take empty bytes from a client under ASGI, so the server makes them.
     empty, large = cluster[0].do(step("emit_bytes", "size", 0), step("emit_bytes", "size", 17 << 20))
     assert empty is None
     assert large.startswith("Error: ") and "ROOMCAST_MAX_FRAME_BYTES" in large
     cluster[0].settle(clients)
-    assert [client.received("size") for client in clients] == [[b""]] * len(clients)
+    assert [list(map(len, client.received("size"))) for client in clients] == [[0, 17 << 20]] + [[0]] * (len(clients) - 1)
 
 
 def test_concurrent_emits_keep_their_attachments_and_order(cluster):

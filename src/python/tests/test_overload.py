@@ -53,21 +53,21 @@ def test_an_overflow_is_reported_once_and_only_in_its_room(tmp_path):
     assert [verdicts(page, room) for room in ("busy", "quiet", None)] == [[None, "unkept"], [None], [None]]
 
 
-@pytest.mark.parametrize("has_handler", [False, True])
-def test_clients_without_replay_reconnect_after_a_loss_unless_the_application_handles_it(tmp_path, has_handler):
-    cluster = Cluster("asgi", ROOMCAST_QUEUE_BYTES="1MiB", **({} if has_handler else {"NO_CLUSTER_HANDLER": "1"}))
+@pytest.mark.parametrize("is_off", [False, True])
+def test_clients_without_replay_reconnect_after_a_loss_unless_a_setting_keeps_them(tmp_path, is_off):
+    cluster = Cluster("asgi", ROOMCAST_QUEUE_BYTES="1MiB", ROOMCAST_RECONNECT_ON_LOSS=str(not is_off))
     [server] = cluster.servers
     client = cluster.client(server, reconnection=True, auth={"join": ["busy"]})
     page = cluster.client(server, replay=True)
     server.do("exempt_from_rebalancing", "me")
     with blocked(server, tmp_path):
         run_job(cluster, 40, "emit('large', (number, 'x' * 50_000), to='busy')")
-    if has_handler:
+    if is_off:
         until(lambda: lost(server) > 0)
         time.sleep(2)
     else:
         until(lambda: client.connects == 2)
-    assert [len(it.disconnects) for it in (client, page, server.control)] == [0 if has_handler else 1, 0, 0]
+    assert [len(it.disconnects) for it in (client, page, server.control)] == [0 if is_off else 1, 0, 0]
 
 
 @pytest.mark.parametrize(("count", "size", "dropped"), [(17_000, 1, 0), (30, 100_000, 10)])

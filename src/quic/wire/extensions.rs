@@ -19,6 +19,8 @@ pub(crate) enum Extension {
     Survey = 10,
     /// The value is the name of the server's failure domain, or empty.
     FailureDomain = 17,
+    /// The server answers a holder's doubt about its keys, and tells it which were taken.
+    KeyDoubts = 27,
 }
 
 /// The oldest release that can be a peer.
@@ -65,8 +67,8 @@ impl Extensions {
 /// Encodes the extensions of this server.
 pub(crate) fn encode(is_for_forwarding: bool, domain: Option<&Domain>) -> Vec<u8> {
     let mut out = Vec::new();
-    for number in (1..=LAST).filter(|number| cfg!(feature = "status") || *number != Extension::Survey as u64)
-    {
+    let numbers = 1..=Extension::KeyDoubts as u64;
+    for number in numbers.filter(|number| cfg!(feature = "status") || *number != Extension::Survey as u64) {
         let value = match number {
             _ if number == Extension::Version as u64 => env!("CARGO_PKG_VERSION").as_bytes(),
             _ if number == Extension::Forwarding as u64 && is_for_forwarding => FOR_FORWARDING,

@@ -54,6 +54,31 @@ pub(crate) enum KeyMessage {
     Freed {
         key: KeyId,
     },
+    /// Follows a snapshot of a sender that has been paused. The number counts its pauses.
+    Doubt(u64),
+    /// Another server has taken a key of the receiver while that was silent.
+    Taken {
+        key: KeyId,
+    },
+    /// Answers a doubt, after every `Taken` for its snapshot.
+    Testimony(Testimony),
+}
+
+impl KeyMessage {
+    /// Whether the receiver needs [`KeyDoubts`](super::extensions::Extension::KeyDoubts).
+    pub(crate) fn is_about_doubt(&self) -> bool {
+        matches!(self, Self::Doubt(_) | Self::Taken { .. } | Self::Testimony(_))
+    }
+}
+
+/// What the sender can know about the receiver's keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Testimony {
+    pub(crate) doubt: u64,
+    /// For how long it would have noticed that one was taken.
+    pub(crate) watched_ms: u64,
+    /// Whether it knew the receiver before that time too, and was paused itself.
+    pub(crate) was_paused: bool,
 }
 
 /// The servers that count in the sender's claims.

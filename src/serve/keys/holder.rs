@@ -55,12 +55,12 @@ impl KeyHost for Holder {
 }
 
 impl Visit {
-    /// Makes the session or WebSocket with this backlog a client of the key, which rebalancing leaves alone. A release closes it.
+    /// Makes the session or WebSocket with this backlog a client of the key, which only a release closes.
     pub(in crate::serve) fn add_client(&self, backlog: &Arc<Backlog>) {
         let mut key_use = self.key_use.clone();
         key_use.prove();
         if let Some(registration) = backlog.registration.get() {
-            registration.set_exempt(true);
+            registration.set_key(Arc::clone(&key_use.key.name));
         }
         let client = Arc::new(ClientKey { key_use, uncalled: Scope::default() });
         let (ended, backlog, limit) = (backlog.key.set(&client), Arc::downgrade(backlog), self.drain_timeout);

@@ -94,8 +94,8 @@ impl Keys {
         self.0.claim(Key::new(key)?).await
     }
 
-    /// Whether this process holds the key, also during its release. Check it where you load a key's state, so that a request fails if
-    /// `key_of` has missed its key.
+    /// Whether this process holds the key, also during its release, but not in a conflict or just after a long pause. Check it where you
+    /// load a key's state, so that a request fails if `key_of` has missed its key.
     pub fn holds(&self, key: &str) -> bool {
         Key::new(key).is_ok_and(|key| self.0.holds(&key))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use roomcast::ReleaseReason;
 use roomcast_testing::backend::Backend;
 
-use self::world::{SECOND, World};
+use self::world::{SECOND, State, World};
 use crate::seeded;
 
 const AT_ONCE: Duration = Duration::from_millis(300);
@@ -17,12 +17,14 @@ const NOTICED: Duration = Duration::from_secs(3);
 
 /// Server 0 holds the key `game`.
 fn play(servers: usize, scene: impl Fn(&mut World) + Sync) {
-    seeded::play([1], |seed| {
-        let mut world = World::new(seed, servers, 600 * SECOND);
-        world.run(3 * SECOND);
-        assert!(world.time_to_take(0, "game") < AT_ONCE);
-        scene(&mut world);
-    });
+    seeded::play([1], |seed| scene(&mut with_game(seed, servers)));
+}
+
+fn with_game(seed: u64, servers: usize) -> World {
+    let mut world = World::new(seed, servers, 600 * SECOND);
+    world.run(3 * SECOND + AT_ONCE);
+    assert!(world.time_to_take(0, "game") < AT_ONCE);
+    world
 }
 
 #[test]
@@ -155,4 +157,130 @@ fn the_only_survivor_of_three_claims_again_within_a_minute() {
         world.heal();
         assert!(world.time_to_take(2, "game") < 56 * SECOND);
     });
+}
+
+#[test]
+fn an_instant_restart_frees_the_keys_within_seconds() {
+    for_servers([2, 3], |world| {
+        for (crashed, other) in [(0, 1), (1, 0), (0, 1)] {
+            let began = world.now();
+            world.restart_at_once(crashed);
+            world.time_to_take(other, "game");
+            assert!(world.now() - began < SECOND, "{:?}", world.now() - began);
+            world.run(NOTICED + SECOND / 3);
+        }
+    });
+}
+
+#[test]
+fn a_restart_of_the_only_seed_splits_no_key() {
+    seeded::play([1, 2], |seed| {
+        let mut world = World::empty(seed, 1, 600 * SECOND);
+        world.has_one_seed = true;
+        (0..2).for_each(|server| world.start(server));
+        world.run(NOTICED);
+        world.time_to_take(1, "game");
+        for down_ms in [0, 700, 2_000, 8_000, 40_000] {
+            if down_ms == 0 {
+                world.restart_at_once(0);
+            } else {
+                if seed == 1 {
+                    world.kill(0)
+                } else {
+                    world.leave(0)
+                }
+                world.run(SECOND / 2 + Duration::from_millis(down_ms));
+                world.start(0);
+            }
+            world.claim(&[0], "game");
+            assert!(world.time_to_take(0, &format!("after {down_ms}")) < NOTICED + AT_ONCE, "{down_ms}");
+            world.run(SECOND);
+            assert_eq!(world.record.lock().doubles, [], "{down_ms}");
+        }
+    });
+}
+
+#[test]
+fn a_short_stall_behind_a_rejecting_firewall_splits_no_key() {
+    play(3, |world| {
+        world.simulation.reject_probes(0);
+        world.run(40 * SECOND);
+        world.freeze(0);
+        for _ in 0..8 {
+            world.claim(&[1], "game");
+            world.run(SECOND);
+        }
+        world.heal();
+        world.run(NOTICED);
+        assert_eq!(world.holders("game"), [0]);
+        assert_eq!(world.record.lock().doubles, []);
+    });
+}
+
+#[test]
+fn a_paused_holder_saves_only_the_keys_that_nobody_has_taken() {
+    play(3, |world| {
+        world.time_to_take(0, "untouched");
+        world.freeze(0);
+        world.time_to_take(1, "game");
+        world.leave(1);
+        world.run(70 * SECOND);
+        world.heal();
+        assert!(!world.holds(0, "game") && !world.holds(0, "untouched"));
+        world.run(2 * NOTICED);
+        assert!(!world.holds(0, "game") && world.holds(0, "untouched"));
+        world.leave(0);
+        world.run(NOTICED);
+        assert_eq!(reasons(world, 0), [ReleaseReason::Conflict, ReleaseReason::Shutdown]);
+    });
+}
+
+#[test]
+fn a_paused_holder_saves_nothing_if_nobody_can_vouch_for_it() {
+    play(2, |world| {
+        world.freeze(0);
+        world.time_to_take(1, "game");
+        world.leave(1);
+        world.run(NOTICED);
+        world.heal();
+        world.leave(0);
+        world.run(25 * SECOND);
+        assert_eq!(reasons(world, 0), [ReleaseReason::Conflict]);
+    });
+}
+
+#[test]
+fn a_pause_of_all_servers_loses_no_key() {
+    for_servers([1, 3], |world| {
+        world.servers(State::Running).into_iter().for_each(|server| world.freeze(server));
+        world.run(100 * SECOND);
+        world.heal();
+        world.run(2 * NOTICED);
+        assert!(world.holds(0, "game"));
+    });
+}
+
+#[test]
+fn a_dead_seed_delays_no_key_in_a_rolling_restart() {
+    play(3, |world| {
+        world.isolate(&[2]);
+        world.kill(2);
+        world.run(35 * SECOND);
+        for server in [0, 1] {
+            world.leave(server);
+            world.run(2 * SECOND);
+            world.start(server);
+            assert!(world.time_to_take(server, &format!("on {server}")) < 2 * NOTICED);
+        }
+    });
+}
+
+/// Like [`play`], once for each number of servers.
+fn for_servers(numbers: [u64; 2], scene: impl Fn(&mut World) + Sync) {
+    seeded::play(numbers, |seed| scene(&mut with_game(seed, seed as usize)));
+}
+
+fn reasons(world: &World, server: usize) -> Vec<ReleaseReason> {
+    let record = world.record.lock();
+    record.releases.iter().filter(|(_, (by, _), _)| *by == server).map(|(.., reason)| *reason).collect()
 }

@@ -1,4 +1,5 @@
-//! Random claims, releases, deploys, crashes, stalls, partitions and broken links, with two to seven servers. `just key-oracle` plays many seeds.
+//! Random claims, releases, deploys, crashes, instant restarts, stalls, partitions, broken links and rejecting firewalls,
+//! with two to seven servers. `just key-oracle` plays many seeds.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -45,6 +46,9 @@ impl fmt::Display for Tally {
 fn no_key_has_two_holders_within_the_promise_or_after_a_heal() {
     seeded::play_and_sum(1..=if support::runs_slow_tests() { 24 } else { 2 }, |seed| {
         let mut world = World::new(seed, 2 + (seed % 6) as usize, 2 * SECOND);
+        if seed % 5 == 0 {
+            world.simulation.reject_probes(1);
+        }
         play(&mut world, 3 * SECOND);
         for _ in 0..3 {
             let outage_ms = [world.dice.random_range(2_000..RESUME_WINDOW_MS), RESUME_WINDOW_MS];
@@ -55,6 +59,10 @@ fn no_key_has_two_holders_within_the_promise_or_after_a_heal() {
             assert_eq!(record.doubles, [], "two holders within the promise");
             assert!(record.releases.iter().all(|(.., reason)| *reason != ReleaseReason::Conflict));
         }
+        if seed % 2 == 1 {
+            pause(&mut world);
+        }
+        assert_eq!(world.record.lock().overwrites, [], "a save has begun after a later holder's");
         if seed % 4 == 0 {
             let outage = Duration::from_millis(world.dice.random_range(25_000..70_000));
             disturb(&mut world, outage);
@@ -91,6 +99,26 @@ fn play(world: &mut World, time: Duration) {
         }
         world.run(ROUND.min(end - world.now()));
     }
+}
+
+/// Some servers stall beyond the resume window, and one of the others may be replaced meanwhile.
+fn pause(world: &mut World) {
+    let mut running = world.servers(State::Running);
+    running.shuffle(&mut world.dice);
+    let count = if world.dice.random_bool(0.7) { 1 } else { world.dice.random_range(1..=running.len()) };
+    running[..count].iter().for_each(|server| world.freeze(*server));
+    eprintln!("{:?}: {:?} pause", world.now(), &running[..count]);
+    let time = Duration::from_millis(world.dice.random_range(16_000..30_000));
+    play(world, time);
+    if let Some(&server) = running.get(count).filter(|_| world.dice.random_bool(0.5)) {
+        world.leave(server);
+        world.servers(State::Stopped).first().inspect(|successor| world.start(**successor));
+        play(world, 3 * SECOND);
+    }
+    world.heal();
+    // A holder for which nobody can vouch waits for the servers that have ended meanwhile.
+    play(world, 22 * SECOND);
+    settle(world);
 }
 
 /// Up to four faults and deploys overlap, and all faults end together.
@@ -134,8 +162,12 @@ fn begin_fault(world: &mut World) -> String {
             format!("{server} crashes")
         }
         (6, &[server, ..], _) => {
-            world.kill(server);
-            world.start(server);
+            if world.dice.random_bool(0.5) {
+                world.restart_at_once(server);
+            } else {
+                world.kill(server);
+                world.start(server);
+            }
             format!("{server} crashes and restarts")
         }
         (7, &[server, _, ..], _) => {

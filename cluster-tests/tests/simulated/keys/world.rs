@@ -29,6 +29,12 @@ pub(super) struct Record {
     /// The times at which a key got a second holder.
     pub(super) doubles: Vec<(Duration, String, BTreeSet<Run>)>,
     pub(super) releases: Vec<(String, Run, ReleaseReason)>,
+    /// The database: for each saved key, the number of the latest win whose holder has begun a save.
+    pub(super) store: BTreeMap<String, u64>,
+    /// The number of each holder's win.
+    won: BTreeMap<(String, Run), u64>,
+    /// The saves that have begun after that of a later holder.
+    pub(super) overwrites: Vec<(String, Run)>,
     /// The claims that have not ended, with their start.
     pub(super) open: BTreeMap<u64, (Run, Duration)>,
     pub(super) claims: u64,
@@ -37,6 +43,16 @@ pub(super) struct Record {
     pub(super) failures: Vec<(Duration, Run, String, KeyError)>,
     pub(super) keys: BTreeMap<usize, (Run, Keys)>,
     drained: Vec<usize>,
+}
+
+impl Record {
+    fn save(&mut self, key: &str, run: Run) {
+        let Some(&win) = self.won.get(&(key.to_owned(), run)) else { return };
+        let saved = self.store.entry(key.to_owned()).or_default();
+        if std::mem::replace(saved, win) > win {
+            self.overwrites.push((key.to_owned(), run));
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +71,7 @@ pub(super) struct World {
     pub(super) idle_time: Duration,
     /// The number of servers among the seeds.
     pub(super) seeds: usize,
+    pub(super) has_one_seed: bool,
     starts: u64,
     /// When each crash happened.
     crashes: Vec<Duration>,
@@ -62,18 +79,24 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, servers: usize, idle_time: Duration) -> Self {
-        let mut world = Self {
+        let mut world = Self::empty(seed, servers, idle_time);
+        (0..servers).for_each(|server| world.start(server));
+        world
+    }
+
+    /// No server runs yet.
+    pub(super) fn empty(seed: u64, servers: usize, idle_time: Duration) -> Self {
+        Self {
             simulation: Simulation::new(seed, |_| {}),
             record: Arc::default(),
             states: [State::Stopped; MAX_SERVERS],
             dice: StdRng::seed_from_u64(seed),
             idle_time,
             seeds: servers,
+            has_one_seed: false,
             starts: 0,
             crashes: Vec::new(),
-        };
-        (0..servers).for_each(|server| world.start(server));
-        world
+        }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -95,18 +118,33 @@ impl World {
     }
 
     pub(super) fn start(&mut self, server: usize) {
-        self.seeds = self.seeds.max(server + 1);
-        self.simulation.start(server, self.seeds);
-        self.states[server] = State::Running;
+        self.start_as(server, false);
+    }
+
+    /// Restarts a server within a millisecond, under a new id, as a supervisor does with the default settings.
+    pub(super) fn restart_at_once(&mut self, server: usize) {
+        self.kill(server);
+        self.start_as(server, true);
+    }
+
+    fn start_as(&mut self, server: usize, has_new_id: bool) {
+        self.seeds = if self.has_one_seed { 1 } else { self.seeds.max(server + 1) };
         self.starts += 1;
+        let id = format!("s{server}-{}", self.starts);
+        self.simulation.start_with(server, self.seeds, move |it| if has_new_id { it.id(id) } else { it });
+        self.states[server] = State::Running;
         let (run, record, idle_time) = ((server, self.starts), Arc::clone(&self.record), self.idle_time);
         let save_time = Duration::from_millis(self.dice.random_range(0..400));
         self.spawn(server, async move |node| {
             let released = Arc::clone(&record);
             let on_release = async move |key: String, reason| {
+                if reason != ReleaseReason::Conflict {
+                    released.lock().save(&key, run);
+                }
                 sleep(save_time).await;
                 let mut record = released.lock();
                 record.holders.entry(key.clone()).or_default().remove(&run);
+                record.won.remove(&(key.clone(), run));
                 record.releases.push((key, run, reason));
                 Ok(())
             };
@@ -185,6 +223,12 @@ impl World {
         }
     }
 
+    /// What the server itself says.
+    pub(super) fn holds(&mut self, server: usize, key: &'static str) -> bool {
+        let keys = self.record.lock().keys[&server].1.clone();
+        self.simulation.on(server, SECOND, async move |_| keys.holds(key)).unwrap()
+    }
+
     /// The servers that hold a key.
     pub(super) fn holders(&self, key: &str) -> Vec<usize> {
         self.record.lock().holders.get(key).into_iter().flatten().map(|(server, _)| *server).collect()
@@ -228,6 +272,7 @@ async fn claim(record: &Mutex<Record>, run: Run, keys: &Keys, key: String) {
             let holders = record.holders.entry(key.clone()).or_default();
             if holders.insert(run) {
                 record.wins += 1;
+                record.won.insert((key.clone(), run), record.wins);
                 if holders.len() > 1 {
                     record.doubles.push((record.now, key, holders.clone()));
                 }

@@ -195,7 +195,7 @@ async fn limits_refuse_the_whole_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_other_servers_cannot_take_reaches_nobody() {
+async fn a_message_that_other_servers_cannot_take_fails_only_if_one_needs_it() {
     let (engine, ns) = chat();
     let (a_client, a) = client(&ns, &["r"]);
     let large = Bytes::from(vec![0; 1 << 20]);
@@ -206,6 +206,7 @@ async fn a_message_that_other_servers_cannot_take_reaches_nobody() {
     let error = EmitError::TooLarge { limit: 1 << 20 };
     assert_eq!(ns.all().emit(large.clone()), Err(error.clone()));
     assert_eq!(ns.to("r").emit_wait(large.clone()).await, Err(error.clone()));
+    assert_eq!(take(&a).len(), 2, "the rooms of the other server are not known yet");
     let second = Duration::from_secs(1);
     let acks = ns.to("r").emit_with_ack(large.clone(), second).map(drop);
     assert_eq!(acks, Err(error.clone().into()));
@@ -215,6 +216,20 @@ async fn a_message_that_other_servers_cannot_take_reaches_nobody() {
     assert_eq!((take(&a).len(), wire.carry(0)), (0, 0));
     ns.all().local().emit(large).unwrap();
     assert_eq!(take(&a).len(), 1);
+}
+
+#[test]
+fn a_message_that_no_other_server_needs_may_have_any_size() {
+    crate::tests::simulation::simulate(async |_, [node, other]| {
+        let ns = node.namespace("/").unwrap();
+        let ((_own, inbox), _elsewhere) =
+            (client(&ns, &["own"]), client(&other.namespace("/").unwrap(), &["shared"]));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let large = Bytes::from(vec![0; 17 << 20]);
+        assert_eq!(ns.to("own").emit(large.clone()).unwrap().targeted, 0);
+        assert!(matches!(ns.to(["own", "shared"]).emit(large), Err(EmitError::TooLarge { .. })));
+        assert_eq!(take(&inbox).len(), 2);
+    });
 }
 
 #[test]

@@ -38,6 +38,23 @@ fn a_list_is_true_through_an_outage() {
 }
 
 #[test]
+fn lists_that_have_waited_for_one_server_end_in_the_order_of_their_calls() {
+    simulate(async |network, nodes| {
+        let (ns, _player) = game(&nodes).await;
+        cut_off(&network, 60 * SECOND);
+        let mut lists = Vec::new();
+        for _ in 0..120 {
+            let ns = ns.clone();
+            lists.push(tokio::spawn(
+                async move { ns.to("game").count().await.map(|_| Instant::now()).unwrap() },
+            ));
+            sleep(Duration::from_millis(170)).await;
+        }
+        assert!(futures_util::future::try_join_all(lists).await.unwrap().is_sorted());
+    });
+}
+
+#[test]
 fn a_list_waits_neither_beyond_its_own_timeout_nor_for_a_dead_server_without_its_clients() {
     simulate(async |network, nodes| {
         let (ns, _player) = game(&nodes).await;

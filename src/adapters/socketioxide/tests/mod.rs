@@ -275,6 +275,9 @@ fn namespaces_are_added_at_once_or_rejected_and_have_a_limit() {
     let ctr = RoomcastAdapterCtr::with_engine(&engine);
     let init = |path: String| {
         let mut sockets = FakeSockets::new(FakeParser::Text, Behavior::Good);
+        if path != "/unused" {
+            sockets.connect();
+        }
         sockets.path = path.into();
         let adapter = Arc::new(RoomcastAdapter::new(&ctr, CoreLocalAdapter::new(sockets)));
         let added = Arc::new(AtomicBool::new(false));
@@ -288,6 +291,7 @@ fn namespaces_are_added_at_once_or_rejected_and_have_a_limit() {
     };
     assert!(matches!(init(format!("/{}", "x".repeat(255))).0, Err(StartError::Id(IdError::Namespace(_)))));
     assert!(matches!(init("!server".to_owned()).0, Err(StartError::Id(IdError::Reserved(_)))));
+    let unused = init("/unused".to_owned());
     let (one, two) = (init("/1".to_owned()), init("/2".to_owned()));
     assert!(one.0.is_ok() && two.0.is_ok());
     let third = init("/3".to_owned()).0;
@@ -295,7 +299,7 @@ fn namespaces_are_added_at_once_or_rejected_and_have_a_limit() {
     assert!(init("/2".to_owned()).0.is_ok(), "another adapter of a path that is there");
     drop(two);
     assert!(init("/3".to_owned()).0.is_ok());
-    drop(one);
+    drop((one, unused));
     assert_eq!(wanted(&engine), (vec![], vec![]), "the adapters have gone");
 }
 

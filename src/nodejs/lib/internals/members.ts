@@ -6,6 +6,7 @@
 // - Running handlers: `run` and `emitReserved` of a namespace and a socket, and `socket.onevent`. Their listeners are replaced until the first one runs.
 //   The exception is NestJS, where `shutdown/nest.ts` patches the prototype of the gateways' controller.
 // - Clients that leave during a middleware: `namespace.run` and their `socket.join`; in old versions, `socket._onclose`.
+// - The limit of namespaces: `namespace.run`.
 // - Delayed upgrades: `close` of the new transport.
 // - Reserved event names: `namespace.run` and `socket.emit`.
 // - `anyServer`: the engine's `handleRequest`, `handleUpgrade`, `onWebSocket` and `close`. The session id in the handshake gets a suffix.

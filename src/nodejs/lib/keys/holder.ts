@@ -7,7 +7,7 @@ import { createContext } from "../forwarding/context";
 import type { Connection, NodeResponse } from "../internals/types";
 import { wrap } from "../internals/wrap";
 import type { NativeKeyUse, NativeKeys } from "../native";
-import { exemptFromRebalancing } from "../rebalancing";
+import { setKey } from "../rebalancing";
 import { Scope, Work } from "../scope";
 import { describeCutOff } from "../shutdown/handlers";
 import { hangUp } from "../shutdown/hang-up";
@@ -180,8 +180,7 @@ export class KeyHolder {
       void handlers.outlast(use);
       end(true);
     });
-    // engine.io announces the session after its first packet.
-    nextTick(() => exemptFromRebalancing({ conn: session }));
+    setKey(session, visit.key);
   }
 
   /**

@@ -64,8 +64,8 @@ export interface Keys {
    */
   claim(key: string): Promise<boolean>;
   /**
-   * Whether this process holds the key, also during its release. It takes no key, and renews none. Check it where you load a key's state, so that
-   * a request fails if `keyOf` has missed its key. Throws if the key is invalid.
+   * Whether this process holds the key, also during its release, but not in a conflict or just after a long pause. It takes no key, and
+   * renews none. Check it where you load a key's state, so that a request fails if `keyOf` has missed its key. Throws if the key is invalid.
    */
   holds(key: string): boolean;
   /**

@@ -22,6 +22,7 @@ export async function startDeploy(t, { onRelease = "", shutdown = "", drainTimeo
     const http = createServer(async (req, res) => {
       console.log("serve", req.url);
       if (req.url.startsWith("/slow")) await step("request");
+      if (req.url === "/block") setTimeout(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0), 50);
       if (req.url.includes("/events")) return res.writeHead(200, { "Content-Type": "text/event-stream" }).write("data: 1\\n\\n");
       res.end(req.url.startsWith("/download") ? Buffer.alloc(${DOWNLOAD_BYTES}) : "old");
     });

@@ -45,6 +45,15 @@ test("a request that a stalled server sends late is not served after onRelease",
   ]);
 });
 
+test("a server whose event loop is blocked is passed over for free keys", NEEDS_SIGNALS, async (t) => {
+  const { next, old } = await startDeploy(t);
+  await ask(`${old.url}/block`);
+  await sleep(1500);
+  for (let game = 0; game < 12; game++) {
+    assert.equal(await holderVia(next, `game ${game}`), "next");
+  }
+});
+
 describe("in a shutdown", { concurrency: true, ...NEEDS_SIGNALS }, () => {
   test("a holder lets a request finish that outlasts the drain timeout", async (t) => {
     const { next, old, releases, endsWell, open } = await startDeploy(t, SHORT);

@@ -1,18 +1,18 @@
-// After a loss, clients without replay are reconnected, unless the application listens for losses.
+// After a loss, clients without replay are reconnected, unless an option turns that off.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { exemptFromRebalancing, flush } from "../../dist/index.js";
-import { startClient, startCluster, until } from "../cluster.mjs";
+import { exemptFromRebalancing, flush, serveByKey } from "../../dist/index.js";
+import { startClient, startCluster } from "../cluster.mjs";
 import { Page } from "../support/page.mjs";
 
 const RECONNECTING = { reconnection: true, reconnectionDelay: 1000, transports: ["polling", "websocket"] };
 
 /** A server with replay and connection state recovery. `overflow` makes its queue lose messages of another server. */
-async function startPair(t) {
-  const roomcast = { queueBytes: 1 << 20, keepMissed: true };
+async function startPair(t, options = {}) {
+  const roomcast = { queueBytes: 1 << 20, keepMissed: true, ...options };
   const [sender, server] = await startCluster(2, { roomcast, connectionStateRecovery: {} });
   t.after(() => Promise.all([sender.io.close(), server.io.close()]));
   const connect = async (options) => {
@@ -39,6 +39,7 @@ describe("after a loss", { timeout: 200_000, concurrency: true }, () => {
     const { server, connect, overflow } = await startPair(t);
     const [{ client }, exempt] = [await connect(RECONNECTING), await connect()];
     exemptFromRebalancing(exempt.socket);
+    server.node.on("lost", () => {});
     const page = await Page.open(t, server, []);
     const pageId = page.client.id;
     // As if the client got a message after the loss, whose offset would make it recoverable.
@@ -51,13 +52,28 @@ describe("after a loss", { timeout: 200_000, concurrency: true }, () => {
     assert.deepEqual([exempt.client.connected, page.client.id], [true, pageId]);
   });
 
-  test("an application that listens keeps its clients", async (t) => {
+  test("a client's key is saved and released, unless one of its clients is exempt", async (t) => {
     const { server, connect, overflow } = await startPair(t);
-    const { client } = await connect();
-    const markStale = t.mock.method(server.node.rebalancing, "markStale");
-    server.node.on("lost", () => {});
+    const steps = [];
+    serveByKey(server.io, {
+      keyOf: ({ url }) => new URL(`http://x${url}`).searchParams.get("game"),
+      onRelease: (key, reason) => void steps.push(`${key} ${reason}`),
+    });
+    const play = (game) => connect({ query: { game } });
+    const [neighbour, exempt, moving] = [await play("stays"), await play("stays"), await play("moves")];
+    exemptFromRebalancing(exempt.socket);
+    const left = new Promise((resolve) => moving.socket.on("disconnect", () => resolve([...steps])));
     await overflow();
-    await until("the loss is handled", () => markStale.mock.callCount() > 0);
+    assert.deepEqual(await left, ["moves rebalance"]);
+    assert.deepEqual([exempt.client.connected, neighbour.client.connected], [true, true]);
+  });
+
+  test("the option keeps the clients", async (t) => {
+    const { server, connect, overflow } = await startPair(t, { reconnectOnLoss: false });
+    const { client } = await connect();
+    const lost = once(server.node, "lost");
+    await overflow();
+    await lost;
     await sleep(500);
     assert.equal(client.connected, true);
   });

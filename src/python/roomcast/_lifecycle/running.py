@@ -263,8 +263,8 @@ class Server(Running):
         return self._ending_since
 
     def _on_stale(self, _: object, __: bytes) -> None:
-        """Clients may have missed messages. An application with a handler deals with that."""
-        namespaces = [] if self._handlers.cluster else list(self.namespaces.by_path.values())
+        """Clients may have missed messages."""
+        namespaces = list(self.namespaces.by_path.values())
         self.serving.sessions.rebalancing.mark_stale(
             client.eio_sid
             for namespace in namespaces

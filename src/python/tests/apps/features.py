@@ -295,7 +295,7 @@ async def send_notes(count):
         await done(manager.emit_to_servers("note", number))
 
 
-@(manager.on_cluster_event if "NO_CLUSTER_HANDLER" not in os.environ else lambda handler: handler)
+@manager.on_cluster_event
 def on_cluster_event(event):
     seen["cluster"].append(event)
     if event.type == "join":
