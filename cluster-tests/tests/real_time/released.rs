@@ -220,6 +220,8 @@ fn run_node_tests(arguments: &[&str], variables: &[(&str, &std::ffi::OsStr)]) {
     let mut test = Command::new(&node);
     test.current_dir(PACKAGE).args(["--test", "--test-reporter=tap"]).args(arguments);
     test.env_remove("ROOMCAST_SECRET").env_remove(processes::EXTRA_CERTIFICATES);
+    // The release's servers have this secret built in.
+    test.env("TEST_SECRET", "5f".repeat(32));
     let output = test.envs(variables.iter().copied()).output().unwrap();
     let printed = [output.stdout, output.stderr].concat();
     let printed = String::from_utf8_lossy(&printed);

@@ -125,7 +125,7 @@ async fn a_message_for_thousands_of_rooms_comes_once() {
     main.to("lobby").except(&rooms).emit_event("said", "for nobody").unwrap();
     let too_many = vec!["lobby"; 65_537];
     assert!(main.to(too_many).emit_event("said", "too much").is_err());
-    assert!(main.to("lobby").emit_event("said", &"too much".repeat(2 << 20)).is_err());
+    assert!(main.to("lobby").emit_event("large", &"too much".repeat(2 << 20)).is_err());
     main.to("lobby").emit_event("said", "two").unwrap();
     for client in ["ann", "bob"] {
         clients.gets(client, "said", ["two"]).await;

@@ -265,6 +265,7 @@ impl Handler<Received> for KeyActor {
                         doubt,
                         watched_ms: 0,
                         was_paused: true,
+                        claiming_ms: 0,
                     }));
                 }
                 inputs.extend(messages.into_iter().map(|it| Input::Message(from, it)));

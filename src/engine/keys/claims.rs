@@ -326,7 +326,8 @@ impl ClaimTable {
             }
             KeyMessage::Holds { key, since_us } => self.on_holder(from, key, since_us),
             KeyMessage::Freed { key } => self.record(from, key, None),
-            KeyMessage::Doubt(number) => {
+            KeyMessage::Doubt { number, unsafe_ms } => {
+                self.doubt.iter_mut().for_each(|doubt| doubt.hear_doubt(from, unsafe_ms));
                 let testimony = self.watch.testify(from, number, self.now.ms);
                 self.out.push(Output::Send(from, KeyMessage::Testimony(testimony)));
             }
@@ -432,6 +433,7 @@ impl ClaimTable {
         let since_us = self.now.unix_us;
         self.claims.remove(&key);
         self.held.insert(key, since_us);
+        self.watch.note_own_key(self.now.ms);
         self.watch.note_holder(key, self.electorate.own.instance, since_us, self.now.ms);
         self.send_to_all(&KeyMessage::Holds { key, since_us });
         // Only for an adopted key. The other holder's announcement has passed, and its clock may be ahead.
@@ -451,7 +453,7 @@ impl ClaimTable {
         self.out.extend(begin.chain(held).chain(claims).map(|message| Output::Send(to, message)));
         self.send_view(to, true);
         let end = [KeyMessage::Synced, KeyMessage::Seen(self.electorate.version_of(to))];
-        let doubt = self.doubt().map(KeyMessage::Doubt);
+        let doubt = self.doubt.as_ref().map(Doubt::message);
         self.out.extend(end.into_iter().chain(doubt).map(|message| Output::Send(to, message)));
     }
 

@@ -8,10 +8,12 @@ use super::electorate::{Electorate, MAX_MEMBERS};
 use super::holdings::MAX_KEYS;
 use crate::base::hash::{HashMap, HashSet};
 use crate::base::ids::InstanceId;
-use crate::quic::wire::keys::{KeyId, Testimony};
+use crate::quic::wire::keys::{KeyId, KeyMessage, Testimony};
 
 /// The time in which servers that have started during a pause find the paused one.
 const RELINK_MS: u64 = 3_000;
+/// Servers that were paused together wake up within this time.
+const TOGETHER_MS: u64 = 1_000;
 /// How long a silent member is remembered.
 const ABSENCE_MS: u64 = 24 * 3_600_000;
 /// How long the absence of a member that has returned is remembered, in case a gap makes it repeat its snapshot.
@@ -34,6 +36,8 @@ pub(super) struct Doubt {
     former: BTreeMap<InstanceId, bool>,
     answered: HashSet<InstanceId>,
     is_vouched_for: bool,
+    /// Whether a server that has started during the pause took keys before its end.
+    has_rival: bool,
 }
 
 impl Doubt {
@@ -55,26 +59,47 @@ impl Doubt {
             former: former.map(|member| (member, false)).collect(),
             answered: HashSet::default(),
             is_vouched_for: false,
+            has_rival: false,
         }
+    }
+
+    pub(super) fn message(&self) -> KeyMessage {
+        KeyMessage::Doubt { number: self.number, unsafe_ms: self.unsafe_ms }
+    }
+
+    /// A member's own doubt shows that it was paused too, even if it ends before it answers.
+    pub(super) fn hear_doubt(&mut self, from: InstanceId, unsafe_ms: u64) {
+        let is_as_long = unsafe_ms.saturating_add(TOGETHER_MS) >= self.unsafe_ms;
+        self.former.entry(from).and_modify(|was_paused| *was_paused |= is_as_long);
     }
 
     pub(super) fn hear(&mut self, from: InstanceId, testimony: Testimony, now_ms: u64) {
         if testimony.doubt == self.number {
             self.answered.insert(from);
             self.is_vouched_for |= testimony.watched_ms >= self.unsafe_ms + now_ms - self.since_ms;
-            self.former.entry(from).and_modify(|was_paused| *was_paused = testimony.was_paused);
+            match self.former.get_mut(&from) {
+                Some(was_paused) => *was_paused |= testimony.was_paused,
+                None => self.has_rival |= testimony.claiming_ms > now_ms - self.since_ms,
+            }
         }
     }
 
     /// Whether the keys that nobody has reported as taken are still this server's. `None` while an answer may yet show that.
     ///
-    /// Every claim asks all servers, so one that has watched throughout knows of all. If all were paused, none has made a claim.
+    /// Every claim asks all servers, so one that has watched throughout knows of all. Otherwise only the members that were not paused,
+    /// and servers that have started meanwhile, can have made one.
     pub(super) fn outcome(&self, electorate: &Electorate, now_ms: u64) -> Option<bool> {
-        if self.is_vouched_for || self.former.values().all(|was_paused| *was_paused) {
+        if self.is_vouched_for {
             return Some(true);
         }
         let have_all_answered = electorate.running().all(|member| self.answered.contains(&member));
-        (have_all_answered && now_ms >= self.since_ms + RELINK_MS).then_some(false)
+        if !have_all_answered || now_ms < self.since_ms + RELINK_MS {
+            return None;
+        }
+        let awake = self.former.values().filter(|was_paused| !**was_paused).count();
+        let were_outvoted = 2 * awake <= self.former.len()
+            && electorate.has_minority_waited_for(self.unsafe_ms + now_ms - self.since_ms);
+        Some(!self.has_rival && (awake == 0 || were_outvoted))
     }
 }
 
@@ -87,6 +112,8 @@ pub(super) struct Watch {
     taken: HashMap<KeyId, Taking>,
     /// When the last pause of this server ended.
     awake_ms: Option<u64>,
+    /// When it first took a key.
+    claiming_ms: Option<u64>,
 }
 
 struct Watched {
@@ -129,6 +156,10 @@ impl Watch {
         self.awake_ms = Some(now_ms);
     }
 
+    pub(super) fn note_own_key(&mut self, now_ms: u64) {
+        self.claiming_ms.get_or_insert(now_ms);
+    }
+
     pub(super) fn note_holder(&mut self, key: KeyId, holder: InstanceId, since_us: u64, now_ms: u64) {
         if self.taken.len() >= MAX_KEYS {
             self.members.retain(|_, member| member.absence.is_none());
@@ -150,6 +181,11 @@ impl Watch {
     pub(super) fn testify(&self, member: InstanceId, doubt: u64, now_ms: u64) -> Testimony {
         let since_ms = self.members.get(&member).map_or(now_ms, |it| it.since_ms);
         let awake_ms = self.awake_ms.filter(|awake_ms| since_ms < *awake_ms);
-        Testimony { doubt, watched_ms: now_ms - awake_ms.unwrap_or(since_ms), was_paused: awake_ms.is_some() }
+        Testimony {
+            doubt,
+            watched_ms: now_ms - awake_ms.unwrap_or(since_ms),
+            was_paused: awake_ms.is_some(),
+            claiming_ms: self.claiming_ms.map_or(0, |it| now_ms - it),
+        }
     }
 }

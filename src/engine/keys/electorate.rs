@@ -226,6 +226,11 @@ impl Electorate {
         self.members.iter().filter(|(_, it)| it.standing == Standing::Running).map(|(instance, _)| *instance)
     }
 
+    /// Whether a minority still takes no key, this long after the resume window of the others has ended.
+    pub(super) fn has_minority_waited_for(&self, elapsed_ms: u64) -> bool {
+        self.window_ms + elapsed_ms < MINORITY_MS
+    }
+
     pub(super) fn is_running(&self, instance: InstanceId) -> bool {
         self.members.get(&instance).is_some_and(|member| member.standing == Standing::Running)
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::base::clock::Clock;
-use crate::base::hash::HashSet;
+use crate::base::hash::HashMap;
 use crate::engine::router::Router;
 use crate::peers::peer::count;
 
@@ -35,6 +35,32 @@ struct Table {
     /// By number, and so by age. Cost: about 70 bytes for each.
     open: BTreeMap<u64, Session>,
     last_number: u64,
+    /// How many exempt sessions each key has. They keep that key, and so its other clients.
+    exempt_keys: HashMap<Arc<str>, usize>,
+}
+
+impl Table {
+    /// Changes a session, or removes it. Returns whether that has ended an exemption that a stale session may wait for.
+    fn update(&mut self, number: u64, change: impl FnOnce(Session) -> Option<Session>) -> bool {
+        let Some(session) = self.open.remove(&number) else { return false };
+        let was_awaited = session.is_exempt && (session.is_stale || session.key.is_some());
+        if let Some(key) = session.exempt_key()
+            && self.exempt_keys.get_mut(key).is_some_and(|count| std::mem::replace(count, *count - 1) == 1)
+        {
+            self.exempt_keys.remove(key);
+        }
+        let Some(session) = change(session) else { return was_awaited };
+        if let Some(key) = session.exempt_key() {
+            *self.exempt_keys.entry(Arc::clone(key)).or_default() += 1;
+        }
+        let has_ended = was_awaited && !session.is_exempt;
+        self.open.insert(number, session);
+        has_ended
+    }
+
+    fn may_close_stale(&self, session: &Session) -> bool {
+        session.may_close() && session.key.as_ref().is_none_or(|key| !self.exempt_keys.contains_key(key))
+    }
 }
 
 struct Session {
@@ -89,22 +115,22 @@ impl Sessions {
 
     /// Removes a session. A second call has no effect.
     pub(crate) fn end(&self, number: u64) {
-        let session = self.table.lock().open.remove(&number);
-        if session.is_some_and(|it| it.is_exempt && it.key.is_some()) {
-            self.has_stale.notify_one();
-        }
+        // Its closer is dropped outside the lock.
+        let mut ended = None;
+        self.update(number, |session| ended.replace(session));
     }
 
     pub(crate) fn set_key(&self, number: u64, key: Arc<str>) {
-        self.table.lock().open.entry(number).and_modify(|session| session.key = Some(key));
+        self.update(number, |session| Some(Session { key: Some(key), ..session }));
     }
 
     pub(crate) fn set_exempt(&self, number: u64, is_exempt: bool) {
-        if let Some(session) = self.table.lock().open.get_mut(&number) {
-            session.is_exempt = is_exempt;
-            if (session.is_stale || session.key.is_some()) && !is_exempt {
-                self.has_stale.notify_one();
-            }
+        self.update(number, |session| Some(Session { is_exempt, ..session }));
+    }
+
+    fn update(&self, number: u64, change: impl FnOnce(Session) -> Option<Session>) {
+        if self.table.lock().update(number, change) {
+            self.has_stale.notify_one();
         }
     }
 
@@ -156,17 +182,12 @@ impl Sessions {
         self.has_stale.notify_one();
     }
 
-    /// Waits until stale sessions may be closed, and returns them, with one for each key. An exempt client keeps its key, and so that key's
-    /// other clients. Only one task may call it.
+    /// Waits until stale sessions may be closed, and returns them. Only one task may call it.
     pub(crate) async fn stale(&self) -> Vec<u64> {
         loop {
             self.has_stale.notified().await;
             let table = self.table.lock();
-            let exempt = table.open.values().filter(|session| session.is_exempt);
-            let mut keys: HashSet<&str> = exempt.filter_map(|it| it.key.as_deref()).collect();
-            let stale = table.open.iter().filter(|(_, it)| {
-                it.is_stale && it.may_close() && it.key.as_ref().is_none_or(|key| keys.insert(key))
-            });
+            let stale = table.open.iter().filter(|(_, it)| it.is_stale && table.may_close_stale(it));
             let numbers: Vec<_> = stale.map(|(number, _)| *number).collect();
             if !numbers.is_empty() {
                 return numbers;
@@ -177,7 +198,8 @@ impl Sessions {
     /// Begins to close a session or to release its key, unless it has ended, is exempt, or is already closing.
     pub(crate) fn close_stale(&self, number: u64, release: impl FnOnce(&str)) {
         let mut table = self.table.lock();
-        let Some(session) = table.open.get_mut(&number).filter(|it| it.may_close()) else { return };
+        let may_close = table.open.get(&number).is_some_and(|it| table.may_close_stale(it));
+        let Some(session) = table.open.get_mut(&number).filter(|_| may_close) else { return };
         session.chosen_for = Some(Cause::Loss);
         let (close, key) = (Arc::clone(&session.close), session.key.clone());
         drop(table);
@@ -188,6 +210,10 @@ impl Sessions {
 impl Session {
     fn may_close(&self) -> bool {
         !self.is_exempt && self.chosen_for.is_none()
+    }
+
+    fn exempt_key(&self) -> Option<&Arc<str>> {
+        self.key.as_ref().filter(|_| self.is_exempt)
     }
 
     fn is_movable(&self) -> bool {
@@ -228,6 +254,26 @@ mod tests {
 
     use super::*;
     use crate::tests::simulation::simulate;
+
+    #[test]
+    fn any_stale_client_releases_its_key_unless_another_is_exempt_by_then() {
+        simulate(async |_, [node]| {
+            let sessions = Sessions::new(&node.engine().router);
+            let [left, stale, exempt] = [(); 3].map(|()| sessions.open(Arc::new(|_| panic!("closed"))));
+            [left, stale, exempt].into_iter().for_each(|it| sessions.set_key(it, "game".into()));
+            sessions.mark_stale(|it| it != exempt);
+            assert_eq!(sessions.stale().await, [left, stale]);
+            sessions.end(left);
+            sessions.set_exempt(exempt, true);
+            sessions.close_stale(stale, |_| panic!("released"));
+
+            sessions.end(exempt);
+            assert_eq!(sessions.stale().await, [stale]);
+            let mut released = String::new();
+            sessions.close_stale(stale, |key| released += key);
+            assert_eq!(released, "game");
+        });
+    }
 
     #[test]
     fn the_oldest_sessions_close_unless_they_are_exempt_when_they_are_claimed() {

@@ -1,5 +1,6 @@
 // Servers in one process, each on an engine of its own, with official clients.
 
+import { randomBytes } from "node:crypto";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { createServer } from "node:http";
@@ -8,7 +9,9 @@ import { Server } from "socket.io";
 import { io as connect } from "socket.io-client";
 import { createAdapter } from "../dist/index.js";
 
-export const SECRET = "5f".repeat(32);
+// Test files run side by side, and a seed's port may go to another file's server. So each has its own secret, which its children inherit.
+const isAlone = !process.env.NODE_TEST_CONTEXT || process.env.ROOMCAST_SLOW;
+export const SECRET = (process.env.TEST_SECRET ??= isAlone ? "5f".repeat(32) : randomBytes(32).toString("hex"));
 
 /** The address of a UDP socket that never answers. */
 export async function silentAddress() {

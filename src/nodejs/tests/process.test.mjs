@@ -139,7 +139,7 @@ describe("a cluster", { timeout }, () => {
   let servers;
 
   before(async () => {
-    servers = await startCluster(2, { roomcast: { queueBytes: 100_000 }, connectionStateRecovery: {} });
+    servers = await startCluster(2, { roomcast: { queueBytes: 100_000, reconnectOnLoss: false }, connectionStateRecovery: {} });
   });
 
   after(() => Promise.all(servers?.map(({ io }) => io.close()) ?? []));

@@ -55,7 +55,11 @@ pub(crate) enum KeyMessage {
         key: KeyId,
     },
     /// Follows a snapshot of a sender that has been paused. The number counts its pauses.
-    Doubt(u64),
+    Doubt {
+        number: u64,
+        /// For how long its keys may have been taken.
+        unsafe_ms: u64,
+    },
     /// Another server has taken a key of the receiver while that was silent.
     Taken {
         key: KeyId,
@@ -67,7 +71,7 @@ pub(crate) enum KeyMessage {
 impl KeyMessage {
     /// Whether the receiver needs [`KeyDoubts`](super::extensions::Extension::KeyDoubts).
     pub(crate) fn is_about_doubt(&self) -> bool {
-        matches!(self, Self::Doubt(_) | Self::Taken { .. } | Self::Testimony(_))
+        matches!(self, Self::Doubt { .. } | Self::Taken { .. } | Self::Testimony(_))
     }
 }
 
@@ -79,6 +83,8 @@ pub(crate) struct Testimony {
     pub(crate) watched_ms: u64,
     /// Whether it knew the receiver before that time too, and was paused itself.
     pub(crate) was_paused: bool,
+    /// The time since it first took a key, or 0.
+    pub(crate) claiming_ms: u64,
 }
 
 /// The servers that count in the sender's claims.

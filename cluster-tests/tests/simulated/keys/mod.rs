@@ -261,6 +261,34 @@ fn a_pause_of_all_servers_loses_no_key() {
 }
 
 #[test]
+fn a_pause_of_all_servers_loses_no_key_if_one_ends_with_it() {
+    play(3, |world| {
+        (0..3).for_each(|server| world.freeze(server));
+        world.run(25 * SECOND);
+        world.kill(2);
+        world.heal();
+        world.run(25 * SECOND);
+        assert!(world.holds(0, "game"));
+    });
+}
+
+#[test]
+fn a_lone_paused_holder_saves_nothing_after_a_newer_server_has_taken_keys() {
+    play(2, |world| {
+        world.leave(1);
+        world.run(NOTICED);
+        world.freeze(0);
+        world.start(1);
+        world.time_to_take(1, "game");
+        world.run(20 * SECOND);
+        world.heal();
+        assert!(!world.holds(0, "game"));
+        world.run(2 * NOTICED);
+        assert_eq!(reasons(world, 0), [ReleaseReason::Conflict]);
+    });
+}
+
+#[test]
 fn a_dead_seed_delays_no_key_in_a_rolling_restart() {
     play(3, |world| {
         world.isolate(&[2]);

@@ -156,7 +156,7 @@ test("rebalancing exempts the clients with a key, and no others", async (t) => {
   t.after(() => closeAll([a, b]));
   // The engine moves its first client after 45 s, so this test reads what the engine is told.
   const { table, sessions } = a.node.rebalancing;
-  const { mock } = t.mock.method(table, "setExempt");
+  const { mock } = t.mock.method(table, "setKey");
   const key = await heldBy(a);
   const keyed = [];
   for (const kind of Object.keys(CLIENTS)) {
@@ -164,8 +164,8 @@ test("rebalancing exempts the clients with a key, and no others", async (t) => {
     await join(t, a, "", kind);
   }
   assert.deepEqual(
-    mock.calls.map(({ arguments: [number, isExempt] }) => [sessions.get(number).id, isExempt]),
-    keyed.map(({ id }) => [a.io.sockets.sockets.get(id).conn.id, true]),
+    mock.calls.map(({ arguments: [number, named] }) => [sessions.get(number).id, named]),
+    keyed.map(({ id }) => [a.io.sockets.sockets.get(id).conn.id, key]),
   );
 });
 

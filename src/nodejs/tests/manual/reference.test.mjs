@@ -115,7 +115,7 @@ test("the documented defaults of options are those of the code", async () => {
   for (const [name, row] of options()) {
     if (actual.has(name)) {
       assert.equal(parseValue(row.default), actual.get(name), `the default of ${name}`);
-    } else if (name !== "maxNamespaces" && name !== "maxFrameBytes") {
+    } else if (!["maxNamespaces", "maxFrameBytes", "reconnectOnLoss"].includes(name)) {
       // These keep the defaults of their `Config` fields, which the Rust test compares with the same rows.
       assert.equal(
         typeof parseValue(row.default),

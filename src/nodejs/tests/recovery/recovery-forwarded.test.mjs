@@ -100,9 +100,12 @@ describe("a namespace that ends with its last client", { concurrency: 3 }, () =>
 
   test("a standby that cannot take the sessions is requested once", async (t) => {
     const [owner, forwarder] = await start(t, 2);
-    // The cluster refuses a name of this length.
-    const user = await connect(t, owner, forwarder, { name: "/team-".padEnd(300, "x") });
-    const serve = t.mock.method(owner.io.of("/").adapter.recovery.shared.standbys, "serve");
+    const user = await connect(t, owner, forwarder);
+    const { standbys } = owner.io.of("/").adapter.recovery.shared;
+    const serve = t.mock.method(standbys, "serve");
+    t.mock.method(standbys.host, "open", () => {
+      throw new Error("the cluster refuses the namespace");
+    });
     await forwarder.io.close();
     await closed(user);
     assert.equal(serve.mock.callCount(), 1);
