@@ -397,6 +397,9 @@ impl Inner {
     fn note_departure(&self) {
         let has_others = || !self.engine.router.peers().is_empty() || !self.discovery.seeds().is_empty();
         self.engine.has_left_others.get_or_init(has_others);
+        if let Some(retention) = &self.engine.router.retention {
+            retention.begin_stop();
+        }
     }
 
     /// `end` is what the other servers are told, unless this one has drained.

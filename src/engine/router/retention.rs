@@ -55,6 +55,7 @@ struct RetainedMessages {
     /// The lists that membership has not taken yet.
     new_lists: MemberLists,
     is_applying_lists: bool,
+    is_stopping: bool,
 }
 
 struct Recipient {
@@ -197,6 +198,11 @@ impl Retention {
         });
     }
 
+    /// Call it before the emitter closes its links. The servers behind them keep their copies, so they must not count as silent.
+    pub(crate) fn begin_stop(&self) {
+        self.state.lock().is_stopping = true;
+    }
+
     /// Reports all unsettled messages as lost, because the emitter stops. Call it after the peers are closed.
     pub(crate) fn close(&self, router: &Router) {
         let mut state = self.state.lock();
@@ -255,7 +261,9 @@ impl Retention {
         let mut state = self.state.lock();
         state.recipients.retain(|recipient| recipient.peer.state() != LinkState::Gone);
         change(&mut state);
-        state.find_logged_elsewhere();
+        if !state.is_stopping {
+            state.find_logged_elsewhere();
+        }
         if state.has_applied_lists() {
             state.settle(router);
         }
